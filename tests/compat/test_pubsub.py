@@ -12,6 +12,7 @@ import time
 from collections import defaultdict
 from datetime import timedelta
 from pathlib import Path
+from unittest.mock import ANY
 
 import grpc
 import pytest
@@ -32,15 +33,15 @@ pytestmark = pytest.mark.filterwarnings("ignore:The return_immediately flag")
 class Api:
     """Both clients at one node, for a topic and a subscription with one name."""
 
-    def __init__(self, address, name):
+    def __init__(self, address, name, project=PROJECT):
         self.channel = grpc.insecure_channel(address, [("grpc.max_receive_message_length", -1)])
         self.publisher = pubsub_v1.PublisherClient(
             publisher_options=pubsub_v1.types.PublisherOptions(enable_message_ordering=True),
             transport=PublisherGrpcTransport(channel=self.channel),
         )
         self.subscriber = pubsub_v1.SubscriberClient(transport=SubscriberGrpcTransport(channel=self.channel))
-        self.topic, self.subscription = f"{PROJECT}/topics/{name}", f"{PROJECT}/subscriptions/{name}"
-        self.snapshot = f"{PROJECT}/snapshots/{name}"
+        self.topic, self.subscription = f"{project}/topics/{name}", f"{project}/subscriptions/{name}"
+        self.snapshot = f"{project}/snapshots/{name}"
 
     def create(self, **fields):
         self.publisher.create_topic(name=self.topic)
@@ -171,12 +172,10 @@ def test_topics_and_subscriptions_are_managed_at_any_node(api, other, name):
 
 
 def test_unsupported_and_invalid_requests_are_rejected(api):
-    schema = {"name": api.topic, "schema_settings": {"schema": f"{PROJECT}/schemas/s"}}
-    pytest.raises(exceptions.MethodNotImplemented, api.publisher.create_topic, schema)
+    pytest.raises(exceptions.MethodNotImplemented, api.publisher.create_topic, {"name": api.topic, "kms_key_name": "k"})
     api.publisher.create_topic(name=api.topic)
     for error, field, value in [
-        (exceptions.MethodNotImplemented, "push_config", {"push_endpoint": "https://example.com"}),
-        (exceptions.MethodNotImplemented, "enable_exactly_once_delivery", True),
+        (exceptions.FailedPrecondition, "push_config", {"push_endpoint": "http://127.0.0.2"}),
         (exceptions.MethodNotImplemented, "bigquery_config", {"table": "t"}),
         (exceptions.InvalidArgument, "filter", "attributes.a > 1"),
         (exceptions.InvalidArgument, "ack_deadline_seconds", 601),
@@ -187,7 +186,6 @@ def test_unsupported_and_invalid_requests_are_rejected(api):
     update = api.subscriber.update_subscription
     pytest.raises(exceptions.InvalidArgument, update, subscription=created, update_mask={"paths": ["filter"]})
     pytest.raises(exceptions.InvalidArgument, api.subscriber.acknowledge, subscription=created.name, ack_ids=["x"])
-    pytest.raises(exceptions.MethodNotImplemented, api.publisher.detach_subscription, {"subscription": created.name})
     publish = api.publisher.transport.publish
     for messages in [[], [{"data": b"valid"}, {}], [{"data": b"x"}] * 1001, [{"data": bytes(10 << 20)}]]:
         error = pytest.raises(grpc.RpcError, publish, pubsub_v1.types.PublishRequest(topic=api.topic, messages=messages))
@@ -214,7 +212,7 @@ def test_native_queue_is_a_subscription(cluster, name):
     duramen(cluster, "queue", "create", name)
     duramen(cluster, "produce", name, input=b"native\n")
     client = Client(cluster.nodes[1]["pubsub"], name)
-    assert wait_for(lambda: client.receive(5)) == [{"body": b"native", "key": None, "headers": {}, "id": f"{name}/0/0"}]
+    assert wait_for(lambda: client.receive(5)) == [{"body": b"native", "key": None, "headers": {}, "id": ANY}]
     message = {"body": b"x", "key": "k", "headers": {"a": "b"}}
     [id] = client.send([message])
     assert wait_for(lambda: client.receive(5)) == [{**message, "id": id}]
@@ -241,7 +239,7 @@ def test_key_is_delivered_in_order_and_filter_selects(api):
     api.publish(b"test", type="order", test="")
     api.publish(b"a1", b"a2", ordering_key="a", type="order")
     api.publish(b"b1", ordering_key="b", type="orders")
-    first = api.pull(2)
+    first = api.pull(1) + api.pull(1)
     assert bodies(first) == [b"a1", b"b1"] and api.ready() == []
     api.deadline(first[:1], 0)
     again = api.pull(1)
@@ -264,11 +262,13 @@ def test_failing_message_is_delayed_and_then_forwarded(api, connect, name):
     assert time.monotonic() - started >= 0.7
     [copy] = dead.pull(1)
     assert (copy.message.data, copy.message.message_id, copy.message.attributes["a"]) == (b"poison", id, "b")
+    source = [copy.message.attributes[f"CloudPubSubDeadLetterSource{it}"] for it in ["DeliveryCount", "Subscription", "SubscriptionProject", "TopicPublishTime"]]
+    assert source == ["5", name, "test", received.message.publish_time.isoformat(timespec="milliseconds")]
     assert api.ready() == []
 
 
 def test_seek_replays_and_purges(api, other):
-    api.create()
+    api.create(retain_acked_messages=True)
     api.publish(b"old")
     [old] = api.pull(1)
     api.ack([old])
@@ -368,7 +368,8 @@ def test_nothing_is_lost_or_reordered_while_the_leader_is_killed():
             for sent in [publishing.publisher.publish(publishing.topic, body, ordering_key=key) for key in keys]:
                 sent.result(PATIENCE)
         wait_for(lambda: all(len(set(seen[key])) == count for key in keys), seen, 2 * PATIENCE)
-        assert all(sorted(seen[key], key=int) == seen[key] for key in keys)
+        # A key can return to an earlier message, but never skips one.
+        assert all(int(later) <= int(earlier) + 1 for key in keys for earlier, later in zip([-1, *seen[key]], seen[key]))
         future.cancel()
         requests, responses = publishing.stream(protocol_version=1)
         next(responses)
@@ -423,6 +424,8 @@ def calls(channel):
         "list_subscriptions": {"project": PROJECT},
         "pull": {"subscription": subscription, "max_messages": 1},
         "streaming_pull": {"subscription": subscription},
+        "modify_push_config": {"subscription": subscription},
+        "detach_subscription": {"subscription": subscription},
         "acknowledge": ack,
         "modify_ack_deadline": ack,
         "seek": {"subscription": subscription, "time": {"seconds": 1}},

@@ -230,6 +230,7 @@ impl ClusterPlan {
             .args(["--listen", &node.grpc, "--peer-listen", &node.peer])
             .args(["--http-listen", &node.http, "--seed", &self.servers().join(",")])
             .args(["--kafka-listen", &node.kafka])
+            .args(["--push-hosts", "localhost,127.0.0.1,[::1]"])
             // In a local cluster, new groups need not wait for more members.
             .args(["--group-initial-delay-ms", &self.group_initial_delay_ms.to_string()])
             .args(self.auto_create_topics.then_some("--auto-create-topics"))

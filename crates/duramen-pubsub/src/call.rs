@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_broker::{Broker, BrokerError, SelfMetered};
+use duramen_broker::{Broker, BrokerError, QueueEdit, SelfMetered};
 use duramen_env::Env;
+use duramen_metadata::{State, TopicEdit};
 use duramen_net::grpc::Messages;
 use duramen_net::{Account, Charge, Remote};
-use http::header::AUTHORIZATION;
+use duramen_types::FeatureLevel;
+use http::header::{AUTHORIZATION, USER_AGENT};
 use http::{HeaderValue, Request};
 use prost::Message;
 use tokio::sync::watch;
@@ -15,6 +17,10 @@ use tonic::body::Body;
 
 use crate::decode::{Encoded, Shape};
 use crate::error::CallError;
+use crate::inflate::inflate;
+use crate::labels::{self, Changes};
+use crate::names::Project;
+use crate::push::hosts::PushHosts;
 use crate::time;
 use crate::window::Windows;
 
@@ -23,6 +29,7 @@ pub(crate) struct Node {
     pub(crate) env: Env,
     pub(crate) broker: Arc<Broker>,
     pub(crate) windows: Windows,
+    pub(crate) push_hosts: PushHosts,
     /// Closed when the listener stops.
     pub(crate) stopping: watch::Receiver<()>,
 }
@@ -34,6 +41,10 @@ pub(crate) struct Call {
     pub(crate) account: Account,
     /// How long the client waits for the response.
     pub(crate) timeout: Option<Duration>,
+    /// Whether the client is built on gRPC's C library, which by default discards trailers above 8 KiB.
+    pub(crate) has_short_trailers: bool,
+    /// How the client compresses its requests.
+    encoding: Option<HeaderValue>,
 }
 
 impl Call {
@@ -49,9 +60,21 @@ impl Call {
         let session = node.broker.gate().login_with_header(remote, header).await?;
         session.require_identity()?;
         let timeout = head.headers.get("grpc-timeout").and_then(|it| time::timeout(it.as_bytes()));
+        let agent = head.headers.get(USER_AGENT).and_then(|it| it.to_str().ok());
+        let has_short_trailers = agent.is_some_and(|it| it.contains("grpc-c/"));
         // Messages count with their size on the wire, and streams wait instead of failing.
         let session = session.self_metered();
-        Ok((Self { node, session, account, timeout }, body))
+        Ok((
+            Self {
+                node,
+                session,
+                account,
+                timeout,
+                has_short_trailers,
+                encoding: head.headers.get("grpc-encoding").cloned(),
+            },
+            body,
+        ))
     }
 
     pub(crate) fn broker(&self) -> &Broker {
@@ -60,7 +83,9 @@ impl Call {
 
     /// Returns the messages of a request's body.
     pub(crate) fn messages(&self, body: Body, shape: Shape) -> Messages<Encoded> {
-        Messages::of_request(body, shape.bytes_max).charged_to(&self.account, 1)
+        Messages::of_request(body, shape.bytes_max)
+            .charged_to(&self.account, 1)
+            .allowing_compression()
     }
 
     /// Reads the message of a unary call, and returns it with the charge for its memory.
@@ -69,12 +94,75 @@ impl Call {
         body: Body,
         shape: Shape,
     ) -> Result<(T, Charge), CallError> {
-        let reading = async { Ok(self.messages(body, shape).message().await?) };
-        let encoded = self.until_ended(reading).await?;
-        shape.decode(
+        let reading = async {
+            let mut messages = self.messages(body, shape);
+            Ok((messages.message().await?, messages.is_compressed()))
+        };
+        let (encoded, is_compressed) = self.until_ended(reading).await?;
+        self.decode(
+            shape,
             encoded.ok_or_else(|| CallError::invalid("request", "is missing"))?,
-            &self.account,
+            is_compressed,
         )
+        .await
+    }
+
+    /// Returns a request and the charge for its memory.
+    pub(crate) async fn decode<T: Message + Default>(
+        &self,
+        shape: Shape,
+        mut encoded: Encoded,
+        is_compressed: bool,
+    ) -> Result<(T, Charge), CallError> {
+        if is_compressed {
+            let charge = self.account.charge(encoded.0.len()).ok_or(BrokerError::Overloaded)?;
+            let encoding = self.encoding.clone().unwrap_or(HeaderValue::from_static("identity"));
+            let inflating =
+                move || inflate(encoding.as_bytes(), &encoded.0, shape.bytes_max, charge);
+            encoded =
+                Encoded(self.node.env.tasks.compute("pubsub-inflate", inflating).await?.into());
+        }
+        shape.decode(encoded, &self.account)
+    }
+
+    pub(crate) fn metadata<T>(&self, read: impl FnOnce(&State) -> T) -> Result<T, CallError> {
+        Ok(self.broker().housekeeping().with_metadata(read)?)
+    }
+
+    pub(crate) fn level(&self) -> FeatureLevel {
+        self.broker().housekeeping().level()
+    }
+
+    /// Rejects a feature that older nodes would ignore.
+    pub(crate) fn require_level_ten(&self) -> Result<(), CallError> {
+        Ok(self.metadata(|state| state.require(FeatureLevel::TEN))?.map_err(BrokerError::from)?)
+    }
+
+    /// Changes a topic's settings, and waits until the other nodes know them.
+    pub(crate) async fn alter_topic(&self, name: &str, changes: Changes) -> Result<(), CallError> {
+        let (set, unset) = labels::split(changes);
+        let edit = TopicEdit { name: name.to_owned(), set, unset, replication_factor: 0 };
+        self.broker().topics().alter_topic(&self.session, &edit, false).await?;
+        self.broker().housekeeping().spread_metadata().await;
+        Ok(())
+    }
+
+    /// Like [`Self::alter_topic`], for a queue.
+    pub(crate) async fn alter_queue(&self, name: &str, changes: Changes) -> Result<(), CallError> {
+        let (set, unset) = labels::split(changes);
+        let edit = QueueEdit { name: name.to_owned(), set, unset, ..QueueEdit::default() };
+        self.edit_queue(edit).await
+    }
+
+    pub(crate) async fn edit_queue(&self, edit: QueueEdit) -> Result<(), CallError> {
+        self.broker().queues().alter_queue(&self.session, edit).await?;
+        self.broker().housekeeping().spread_metadata().await;
+        Ok(())
+    }
+
+    /// Returns a name for a resource that the client has not named.
+    pub(crate) fn invent_name(&self, project: Project<'_>, collection: &str) -> String {
+        project.path(collection, &format!("auto-{:016x}", self.node.env.random.next_u64()))
     }
 
     /// Runs work until the listener stops, or until the caller loses its identity or a permission.

@@ -72,6 +72,10 @@ impl Shape {
         weight: 2,
     };
 
+    /// A schema, and perhaps a message to validate.
+    pub(crate) const SCHEMA: Self =
+        Self { bytes_max: limits::PUBLISH_BYTES_MAX, fields_max: 10, nested: None, weight: 1 };
+
     pub(crate) const SMALL: Self = Self {
         bytes_max: limits::SMALL_REQUEST_BYTES_MAX,
         fields_max: 1_000,

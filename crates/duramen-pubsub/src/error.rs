@@ -2,11 +2,13 @@
 
 use std::fmt::Display;
 
-use duramen_broker::BrokerError;
+use duramen_broker::{BrokerError, SchemaError};
 use duramen_metadata::{PlanError, Refusal};
 use duramen_queue::QueueError;
+use duramen_schema::RegistryError;
 use duramen_types::ErrorKind;
 use tonic::{Code, Status};
+use tonic_types::StatusExt as _;
 
 use crate::limits;
 
@@ -21,16 +23,25 @@ impl CallError {
         Self(Status::new(code, message))
     }
 
-    /// The clients repeat an acknowledgement only after `UNAVAILABLE`.
+    /// The clients repeat an acknowledgement only after `UNAVAILABLE`. Without details, that for Python reports
+    /// a failed one as a success.
     pub(crate) fn for_acknowledgement(self) -> Self {
-        match self.0.code() {
-            Code::ResourceExhausted => Self::new(Code::Unavailable, self.0.message()),
-            _ => self,
+        if !self.0.details().is_empty() {
+            return self;
         }
+        let code = match self.0.code() {
+            Code::ResourceExhausted => Code::Unavailable,
+            other => other,
+        };
+        Self(Status::with_error_details_vec(code, self.0.message(), []))
     }
 
     pub(crate) fn invalid(field: &str, rule: impl Display) -> Self {
         Self::new(Code::InvalidArgument, format_args!("invalid {field}: {rule}"))
+    }
+
+    pub(crate) fn not_found(path: &str) -> Self {
+        Self::new(Code::NotFound, format_args!("{path:?} does not exist"))
     }
 
     pub(crate) fn unsupported(feature: &str) -> Self {
@@ -64,6 +75,33 @@ impl From<QueueError> for CallError {
 impl From<BrokerError> for CallError {
     fn from(error: BrokerError) -> Self {
         Self::new(code(&error), error)
+    }
+}
+
+impl From<SchemaError> for CallError {
+    fn from(error: SchemaError) -> Self {
+        match error {
+            SchemaError::Broker(error) => error.into(),
+            SchemaError::Registry(error) => error.into(),
+        }
+    }
+}
+
+impl From<RegistryError> for CallError {
+    fn from(error: RegistryError) -> Self {
+        let code = match error {
+            RegistryError::UnknownSubject
+            | RegistryError::UnknownVersion(_)
+            | RegistryError::SubjectDeleted
+            | RegistryError::VersionDeleted(_) => Code::NotFound,
+            RegistryError::SubjectExists => Code::AlreadyExists,
+            RegistryError::InvalidSubject
+            | RegistryError::InvalidSchema(_)
+            | RegistryError::TooLarge
+            | RegistryError::Incompatible(_) => Code::InvalidArgument,
+            _ => Code::FailedPrecondition,
+        };
+        Self::new(code, error)
     }
 }
 

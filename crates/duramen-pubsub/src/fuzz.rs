@@ -2,7 +2,7 @@
 
 use duramen_env::fuzz::{Decoder, MemoryLimit, Verdict, round_trip};
 use duramen_queue::Policy;
-use duramen_types::Timestamp;
+use duramen_types::{FeatureLevel, Timestamp};
 use prost::Message;
 
 use crate::decode::Shape;
@@ -42,7 +42,7 @@ fn publish(request: v1::PublishRequest) -> Option<Verdict> {
 }
 
 fn subscription(wanted: &v1::Subscription) -> Option<Verdict> {
-    let (settings, _) = labels::split(settings::initial(wanted).ok()?);
+    let (settings, _) = labels::split(settings::initial(wanted, FeatureLevel::NEWEST).ok()?);
     Some(Policy::parse("queue", &settings).map_or(Verdict::Refused, |_| Verdict::Accepted))
 }
 

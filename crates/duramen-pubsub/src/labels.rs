@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use duramen_metadata::Settings;
+use prost::Message;
 
 use crate::error::CallError;
 use crate::limits::{LABEL_BYTES_MAX, LABELS_MAX};
@@ -12,6 +15,21 @@ pub(crate) const LABELS: &str = "label.pubsub.labels";
 
 /// The setting with the `message_retention_duration` that a client has requested.
 pub(crate) const RETENTION: &str = "label.pubsub.retention";
+
+/// When a subscription was created, in milliseconds since 1970.
+pub(crate) const CREATED: &str = "label.pubsub.created";
+
+/// The full name of a subscription's dead-letter topic.
+pub(crate) const DEAD_TOPIC_PATH: &str = "label.pubsub.dead.topic";
+
+/// The full name of the topic from which a subscription was detached.
+pub(crate) const DETACHED: &str = "label.pubsub.detached";
+
+/// Set if a subscription reports the acknowledgements that fail.
+pub(crate) const EXACTLY_ONCE: &str = "label.pubsub.exactly.once";
+
+/// Set if a seek to a time replays acknowledged messages.
+pub(crate) const RETAIN_ACKED: &str = "label.pubsub.retain.acked";
 
 /// New values of settings. `None` resets a setting.
 pub(crate) type Changes = BTreeMap<&'static str, Option<String>>;
@@ -49,6 +67,16 @@ pub(crate) fn decode(text: &str) -> BTreeMap<String, String> {
 /// Returns the labels of a topic or a subscription.
 pub(crate) fn of(settings: &Settings) -> BTreeMap<String, String> {
     settings.get(LABELS).map(|text| decode(text)).unwrap_or_default()
+}
+
+/// Encodes a field that is stored as a client has sent it.
+pub(crate) fn pack(field: &impl Message) -> String {
+    STANDARD.encode(field.encode_to_vec())
+}
+
+/// Returns the field that [`pack`] has stored in a label.
+pub(crate) fn unpack<T: Message + Default>(settings: &Settings, key: &str) -> Option<T> {
+    T::decode(&*STANDARD.decode(settings.get(key)?).ok()?).ok()
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! The Google Cloud Pub/Sub listener: serves `google.pubsub.v1` over gRPC.
 //!
-//! A topic is a topic, and a subscription is a queue. Snapshots and the fields without a setting are
-//! labels. Only the flow control of open streams is kept in memory. `docs/use/pubsub.md` lists the
+//! A topic is a topic, a subscription is a queue, and a schema is a subject of the registry. Snapshots and
+//! the fields without a setting are labels. Background tasks push messages and remove deleted topics.
+//! Only the flow control of open streams is kept in memory. `docs/use/pubsub.md` lists the
 //! differences from Google's service.
 
 mod acknowledge;
@@ -12,12 +13,19 @@ mod filter;
 mod format;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
+mod iam;
+mod inflate;
 mod labels;
 mod limits;
 mod message;
 mod names;
 mod page;
+mod projects;
 mod pull;
+mod push;
+mod retired;
+mod schemas;
+mod seek;
 mod serve;
 mod settings;
 mod snapshots;
@@ -25,7 +33,9 @@ mod stream;
 mod subscriptions;
 mod time;
 mod topics;
+mod validation;
 mod window;
 
 use googleapis_tonic_google_pubsub_v1::google::pubsub::v1;
+pub use push::hosts::PushHosts;
 pub use serve::serve;

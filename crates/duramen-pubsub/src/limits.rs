@@ -94,3 +94,59 @@ pub(crate) const WEEK: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 /// Length at which the message of a failed call is cut. Escaping may triple it, and gRPC clients
 /// accept 8 KiB of trailers.
 pub(crate) const STATUS_MESSAGE_BYTES: usize = 1_024;
+
+/// The ack deadline with exactly-once delivery, unless the subscription has one, as at Google.
+pub(crate) const EXACTLY_ONCE_DEADLINE: Duration = Duration::from_secs(60);
+
+/// Length at which a qualified name is cut, which leaves room for a hash and a number.
+pub(crate) const QUALIFIED_BYTES: usize = 230;
+
+/// Qualified names of one resource. Each deleted topic with a backlog occupies one.
+pub(crate) const QUALIFIED_NAMES_MAX: usize = 16;
+
+/// How often a node looks for deleted topics whose subscriptions have become empty.
+pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Revisions of a schema, as at Google. A message may be checked against each.
+pub(crate) const REVISIONS_MAX: usize = 20;
+
+/// Length of a push endpoint.
+pub(crate) const ENDPOINT_BYTES_MAX: usize = 2_048;
+
+/// How often a node looks for new push subscriptions, and the pause after it could not receive.
+pub(crate) const PUSH_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Open push requests of one subscription at one node.
+pub(crate) const SUBSCRIPTION_PUSHES: usize = 16;
+
+/// Open push requests of a node, and also its idle connections to endpoints.
+pub(crate) const NODE_PUSHES: usize = 256;
+
+/// How long a connection to an endpoint is reused after a request. Servers close it a little later.
+pub(crate) const PUSH_IDLE_TIME: Duration = Duration::from_millis(500);
+
+/// Memory for the messages that a node pushes. It is separate, so that no endpoint holds up clients.
+pub(crate) const PUSH_MEMORY_BYTES: usize = 64 << 20;
+
+/// Size of an endpoint's response headers, and of the body that is read to keep the connection.
+pub(crate) const PUSH_RESPONSE_BYTES: usize = 64 << 10;
+
+/// How long that body is awaited.
+pub(crate) const PUSH_BODY_TIME: Duration = Duration::from_millis(100);
+
+/// How much longer than its request a pushed message is leased, so that the outcome arrives in time.
+pub(crate) const PUSH_LEASE_MARGIN: Duration = Duration::from_secs(5);
+
+/// The first and the longest delay after a failed push without a retry policy, as at Google.
+pub(crate) const PUSH_BACKOFFS: RangeInclusive<Duration> =
+    Duration::from_millis(100)..=Duration::from_secs(60);
+
+/// The pause of a subscription for each push that has failed in a row, and its longest pause.
+pub(crate) const PUSH_PAUSES: RangeInclusive<Duration> =
+    Duration::from_millis(20)..=Duration::from_secs(5);
+
+/// Failed ack ids that fit into 8 KiB of trailers.
+pub(crate) const LISTED_FAILURES: usize = 40;
+
+/// Pushes that fail in a row before the log has a warning.
+pub(crate) const PUSH_FAILURES_UNLOGGED: u32 = 5;

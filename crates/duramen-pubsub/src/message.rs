@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use duramen_broker::{PlainRecord, Source};
+use duramen_metadata::State;
 use duramen_queue::headers::{DELAY, DELIVER_AT, MESSAGE_ID, TTL};
-use duramen_types::Timestamp;
+use duramen_types::label::{POSITION_IDS_PENDING, POSITION_IDS_UNTIL};
+use duramen_types::{FeatureLevel, Timestamp};
 
 use crate::error::CallError;
 use crate::limits::{ATTRIBUTE_NAME_BYTES_MAX, ATTRIBUTE_VALUE_BYTES_MAX, ATTRIBUTES_MAX};
@@ -74,7 +76,14 @@ fn check(
 }
 
 /// Converts a record of any producer. If headers have the same name, the last one counts.
-pub(crate) fn from_record(record: PlainRecord, source: &Source) -> v1::PubsubMessage {
+///
+/// A record up to `position_ids_until` keeps the id that earlier versions have handed out.
+pub(crate) fn from_record(
+    record: PlainRecord,
+    source: &Source,
+    position_ids_until: Option<Timestamp>,
+) -> v1::PubsubMessage {
+    let shared_id = (Some(record.timestamp) > position_ids_until).then(|| source.shown_id(&record));
     let mut attributes = BTreeMap::new();
     let mut id = None;
     for (name, value) in record.headers {
@@ -97,10 +106,20 @@ pub(crate) fn from_record(record: PlainRecord, source: &Source) -> v1::PubsubMes
     v1::PubsubMessage {
         data: record.value.unwrap_or_default(),
         attributes,
-        message_id: id.unwrap_or_else(position),
+        message_id: shared_id.or(id).unwrap_or_else(position),
         publish_time: Some(time::to_wire(record.timestamp)),
         ordering_key,
     }
+}
+
+/// Returns `None` for a cluster that has always had feature level 10.
+pub(crate) fn position_ids_until(state: &State) -> Option<Timestamp> {
+    let millis = if state.level() < FeatureLevel::TEN {
+        POSITION_IDS_PENDING
+    } else {
+        state.label(POSITION_IDS_UNTIL)?.parse().ok()?
+    };
+    Some(Timestamp::from_millis(millis))
 }
 
 #[cfg(test)]
@@ -116,14 +135,18 @@ mod tests {
     }
 
     #[test]
-    fn binary_parts_of_a_record_are_marked_and_its_position_is_its_id() {
+    fn binary_parts_of_a_record_are_marked_and_an_old_one_keeps_its_position_as_its_id() {
         let record = PlainRecord {
             key: Some(vec![0xff].into()),
             headers: vec![("trace".into(), Some(vec![0xfe].into())), ("null".into(), None)],
             offset: Offset::new(7),
             ..PlainRecord::default()
         };
-        let message = from_record(record, &source());
+        assert_eq!(
+            from_record(record.clone(), &source(), None).message_id,
+            source().shown_id(&record)
+        );
+        let message = from_record(record, &source(), Some(Timestamp::EPOCH));
         assert_eq!((&*message.message_id, &*message.ordering_key), ("orders/2/7", "/w=="));
         let expected = [("null", ""), ("pubsub-base64-trace", "/g=="), (KEY_ENCODING, "base64")];
         assert!(message.attributes.iter().map(|(name, value)| (&**name, &**value)).eq(expected));
@@ -154,7 +177,7 @@ mod tests {
             let sent = v1::PubsubMessage { data: "x".into(), attributes, message_id, publish_time, ordering_key };
             let record = to_record(sent.clone(), "id", now).unwrap();
             prop_assert!([TTL, DELAY, DELIVER_AT].iter().all(|name| record.header(name).is_none()));
-            prop_assert_eq!(from_record(record, &source()), sent);
+            prop_assert_eq!(from_record(record, &source(), None), sent);
         }
     }
 }

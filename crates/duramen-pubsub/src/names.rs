@@ -1,16 +1,18 @@
-//! Resource names such as `projects/shop/topics/orders`. All projects share one set of names, so a
-//! response repeats the project of its request.
+//! Resource names such as `projects/shop/topics/orders`. `projects` finds what they name.
 
 use crate::error::CallError;
 use crate::limits::NAME_BYTES_MAX;
 
 pub(crate) const TOPICS: &str = "topics";
 pub(crate) const SUBSCRIPTIONS: &str = "subscriptions";
+pub(crate) const SCHEMAS: &str = "schemas";
 pub(crate) const SNAPSHOTS: &str = "snapshots";
+/// Stands for the name of a deleted topic.
+pub(crate) const DELETED_TOPIC: &str = "_deleted-topic_";
 
 /// The project of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Project<'a>(&'a str);
+pub(crate) struct Project<'a>(pub(crate) &'a str);
 
 impl<'a> Project<'a> {
     pub(crate) fn parse(text: &'a str) -> Result<Self, CallError> {
@@ -24,7 +26,7 @@ impl<'a> Project<'a> {
     }
 }
 
-/// Splits a full name into its project and its name in Duramen.
+/// Splits a full name into its project and its last part.
 pub(crate) fn parse<'a>(
     collection: &str,
     text: &'a str,
@@ -35,6 +37,17 @@ pub(crate) fn parse<'a>(
         (is_part(project) && is_part(name)).then_some((Project(project), name))
     };
     parts().ok_or_else(|| malformed(text, &format!("projects/PROJECT/{collection}/NAME")))
+}
+
+/// Checks the last part of a name by Google's rules.
+pub(crate) fn check_id(id: &str) -> Result<(), CallError> {
+    let is_valid = (3..=NAME_BYTES_MAX).contains(&id.len())
+        && id.starts_with(|it: char| it.is_ascii_alphabetic())
+        && !id.starts_with("goog")
+        && id.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_.~+%".contains(&it));
+    let rule =
+        "must have 3 to 255 letters, digits or -_.~+%, and start with a letter but not with goog";
+    is_valid.then_some(()).ok_or_else(|| CallError::invalid("name", format_args!("{id:?} {rule}")))
 }
 
 fn is_part(text: &str) -> bool {

@@ -35,11 +35,6 @@ impl<T: Message> Page<T> {
         }
     }
 
-    /// Whether an item was left for the next page.
-    pub(crate) const fn has_more(&self) -> bool {
-        self.has_more
-    }
-
     /// Returns the items and the token of the next page, which is empty at the end.
     pub(crate) fn finish(self) -> (Vec<T>, String) {
         (self.items, if self.has_more { self.last } else { String::new() })

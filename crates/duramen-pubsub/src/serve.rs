@@ -9,7 +9,7 @@ use duramen_env::{Boxed, Env, Listener};
 use duramen_net::ServerOptions;
 use duramen_net::grpc::{Charged, Parcel, respond};
 use futures::future::BoxFuture;
-use http::{Request, Response};
+use http::{HeaderValue, Request, Response};
 use prost::Message;
 use tokio::sync::watch;
 use tonic::body::Body;
@@ -19,21 +19,34 @@ use tonic::service::{AxumBody, AxumRouter};
 use crate::call::{Call, Node};
 use crate::decode::Shape;
 use crate::error::CallError;
+use crate::push::hosts::PushHosts;
 use crate::window::Windows;
-use crate::{acknowledge, pull, snapshots, stream, subscriptions, topics};
+use crate::{
+    acknowledge, iam, inflate, pull, push, retired, schemas, seek, snapshots, stream,
+    subscriptions, topics, validation,
+};
 
 /// Serves clients on a listener until `shutdown` completes and the open calls have ended.
 pub fn serve<'a>(
     env: &'a Env,
     listener: Arc<dyn Listener>,
     broker: Arc<Broker>,
+    push_hosts: PushHosts,
     shutdown: Boxed<'a>,
 ) -> Boxed<'a> {
     Box::pin(async move {
         let (stop, stopping) = watch::channel(());
         let windows = Windows::default();
-        let node =
-            Arc::new(Node { env: env.clone(), broker: Arc::clone(&broker), windows, stopping });
+        let node = Arc::new(Node {
+            env: env.clone(),
+            broker: Arc::clone(&broker),
+            windows,
+            push_hosts,
+            stopping,
+        });
+        let _sweeping =
+            env.tasks.request("pubsub-sweep", retired::sweep_forever(Arc::clone(&node)));
+        let pushing = env.tasks.request("pubsub-push", push::run(Arc::clone(&node)));
         let routes = AxumRouter::new().fallback_service(Router(node)).into();
         let acceptor = broker.gate().acceptor().clone();
         let memory = Some(Arc::clone(broker.client_memory()));
@@ -44,6 +57,7 @@ pub fn serve<'a>(
             drop(stop);
         };
         duramen_net::serve(env.tasks.clone(), listener, routes, options, shutdown).await;
+        drop(pushing.finished().await);
     })
 }
 
@@ -61,7 +75,13 @@ impl Service<Request<AxumBody>> for Router {
 
     fn call(&mut self, request: Request<AxumBody>) -> Self::Future {
         let answer = answer(Arc::clone(&self.0), request.map(Body::new));
-        Box::pin(async move { Ok(answer.await.unwrap_or_else(|error| error.0.into_http())) })
+        Box::pin(async move {
+            let mut response = answer.await.unwrap_or_else(|error| error.0.into_http());
+            response
+                .headers_mut()
+                .insert("grpc-accept-encoding", HeaderValue::from_static(inflate::ENCODINGS));
+            Ok(response)
+        })
     }
 }
 
@@ -84,7 +104,7 @@ async fn answer(node: Arc<Node>, request: Request<Body>) -> Answer {
 }
 
 fn route(call: Call, method: &str, body: Body) -> BoxFuture<'static, Answer> {
-    let (small, ack) = (Shape::SMALL, Shape::ACK);
+    let (small, ack, schema) = (Shape::SMALL, Shape::ACK, Shape::SCHEMA);
     match method {
         "Publisher/Publish" => unary(call, body, Shape::PUBLISH, topics::publish),
         "Publisher/CreateTopic" => unary(call, body, small, topics::create),
@@ -106,7 +126,22 @@ fn route(call: Call, method: &str, body: Body) -> BoxFuture<'static, Answer> {
         "Subscriber/UpdateSnapshot" => unary(call, body, small, snapshots::update),
         "Subscriber/ListSnapshots" => unary(call, body, small, snapshots::list),
         "Subscriber/DeleteSnapshot" => unary(call, body, small, snapshots::delete),
-        "Subscriber/Seek" => unary(call, body, small, snapshots::seek),
+        "Subscriber/Seek" => unary(call, body, small, seek::seek),
+        "Publisher/DetachSubscription" => unary(call, body, small, subscriptions::detach),
+        "Subscriber/ModifyPushConfig" => unary(call, body, small, subscriptions::modify_push),
+        "SchemaService/CreateSchema" => unary(call, body, schema, schemas::create),
+        "SchemaService/GetSchema" => unary(call, body, small, schemas::get),
+        "SchemaService/ListSchemas" => unary(call, body, small, schemas::list),
+        "SchemaService/ListSchemaRevisions" => unary(call, body, small, schemas::list_revisions),
+        "SchemaService/CommitSchema" => unary(call, body, schema, schemas::commit),
+        "SchemaService/RollbackSchema" => unary(call, body, small, schemas::roll_back),
+        "SchemaService/DeleteSchemaRevision" => unary(call, body, small, schemas::delete_revision),
+        "SchemaService/DeleteSchema" => unary(call, body, small, schemas::delete),
+        "SchemaService/ValidateSchema" => unary(call, body, schema, validation::validate_schema),
+        "SchemaService/ValidateMessage" => unary(call, body, schema, validation::validate_message),
+        "/google.iam.v1.IAMPolicy/GetIamPolicy" => unary(call, body, small, iam::get),
+        "/google.iam.v1.IAMPolicy/SetIamPolicy" => unary(call, body, small, iam::set),
+        "/google.iam.v1.IAMPolicy/TestIamPermissions" => unary(call, body, small, iam::test),
         "Subscriber/Pull" => Box::pin(async move {
             // A waiting call holds no charge, so that it does not block large responses.
             let (request, _) = call.read(body, small).await?;

@@ -2,17 +2,20 @@
 
 use std::time::Duration;
 
-use duramen_broker::QueueDefinition;
-use duramen_metadata::Settings;
+use duramen_metadata::{Queue, Settings, Topic};
 use duramen_queue::Policy;
 use duramen_queue::keys::{self, ByKey, DeadLetters, Retry, Skip, Span};
+use duramen_types::FeatureLevel;
+use duramen_types::label::{DEAD_SUBSCRIPTION, EXPIRATION};
 
 use crate::error::{CallError, is_set, reject_used};
-use crate::labels::{self, Changes, LABELS, RETENTION};
-use crate::names::{self, Project, SUBSCRIPTIONS, TOPICS};
-use crate::{filter, limits, time, v1};
+use crate::labels::{
+    self, Changes, DEAD_TOPIC_PATH, DETACHED, EXACTLY_ONCE, LABELS, RETAIN_ACKED, RETENTION,
+};
+use crate::names::{self, Project, TOPICS};
+use crate::{filter, limits, projects, push, time, v1};
 
-/// The fields that a client can change. `expiration_policy` has no effect.
+/// The fields that a client can change.
 pub(crate) const MUTABLE: [&str; 9] = [
     "ack_deadline_seconds",
     "dead_letter_policy",
@@ -28,11 +31,8 @@ pub(crate) const MUTABLE: [&str; 9] = [
 /// The filter as the client wrote it.
 const FILTER: &str = "label.pubsub.filter";
 
-/// This label is only reported: topics always retain acknowledged messages.
-const RETAIN_ACKED: &str = "label.pubsub.retain.acked";
-
-/// The `retry` without any policy. The first retries are almost immediate, and the 1,000 attempts
-/// that a queue allows last for about a week.
+/// The `retry` without any policy below feature level 10. The first retries are almost immediate, and
+/// the 1,000 attempts that a queue allows last for about a week.
 const RETRY_WITHOUT_POLICY: Retry =
     Retry::Exponential(Span::Exact(Duration::from_millis(10)), Span::Minutes(10));
 
@@ -40,8 +40,11 @@ const RETRY_WITHOUT_POLICY: Retry =
 const BACKOFF_AFTER_ZERO: Duration = Duration::from_millis(100);
 
 /// Returns the settings of a new queue.
-pub(crate) fn initial(wanted: &v1::Subscription) -> Result<Changes, CallError> {
-    let mut all = changes(wanted, &v1::Subscription::default(), &MUTABLE)?;
+pub(crate) fn initial(
+    wanted: &v1::Subscription,
+    level: FeatureLevel,
+) -> Result<Changes, CallError> {
+    let mut all = changes(wanted, &v1::Subscription::default(), &MUTABLE, level)?;
     let translated = filter::translate(&wanted.filter)?;
     all.insert(FILTER, translated.as_ref().map(|_| wanted.filter.clone()));
     let order = wanted.enable_message_ordering.then_some(ByKey);
@@ -54,13 +57,19 @@ pub(crate) fn changes(
     wanted: &v1::Subscription,
     current: &v1::Subscription,
     fields: &[&str],
+    level: FeatureLevel,
 ) -> Result<Changes, CallError> {
     reject_unsupported(wanted)?;
     let mut changes = Changes::new();
     let field = "ack_deadline_seconds";
     if fields.contains(&field) {
         let lease = time::deadline(field, wanted.ack_deadline_seconds)?;
-        let lease = Span::Exact(lease.unwrap_or(limits::DEADLINE_DEFAULT));
+        let usual = if wanted.enable_exactly_once_delivery {
+            limits::EXACTLY_ONCE_DEADLINE
+        } else {
+            limits::DEADLINE_DEFAULT
+        };
+        let lease = Span::Exact(lease.unwrap_or(usual));
         changes.extend([keys::LEASE.change(Some(lease))]);
     }
     if fields.contains(&"labels") {
@@ -76,6 +85,31 @@ pub(crate) fn changes(
         changes.insert(RETENTION, retention.map(time::to_setting));
         changes.extend([keys::TTL.change(retention.map(Span::Exact))]);
     }
+    if fields.contains(&"enable_exactly_once_delivery") {
+        changes
+            .insert(EXACTLY_ONCE, wanted.enable_exactly_once_delivery.then(|| "true".to_owned()));
+    }
+    if fields.contains(&"expiration_policy") {
+        changes.insert(
+            EXPIRATION,
+            wanted.expiration_policy.filter(|it| it.ttl.is_some()).as_ref().map(labels::pack),
+        );
+    }
+    if fields.contains(&"push_config") {
+        changes.extend(push::config::changes(wanted.push_config.clone().unwrap_or_default())?);
+    }
+    changes.extend(after_failures(wanted, current, fields, level)?);
+    Ok(changes)
+}
+
+/// Returns the settings for the retry policy and the dead-letter policy, which depend on each other.
+fn after_failures(
+    wanted: &v1::Subscription,
+    current: &v1::Subscription,
+    fields: &[&str],
+    level: FeatureLevel,
+) -> Result<Changes, CallError> {
+    let mut changes = Changes::new();
     let [sets_dead, sets_retry] =
         ["dead_letter_policy", "retry_policy"].map(|it| fields.contains(&it));
     let dead = if sets_dead { wanted } else { current }.dead_letter_policy.as_ref();
@@ -86,23 +120,22 @@ pub(crate) fn changes(
     if sets_retry || (sets_dead && current.retry_policy.is_none()) {
         let retry = match (wanted.retry_policy.filter(|_| sets_retry), dead) {
             (Some(policy), _) => retry(policy)?,
-            (None, Some(_)) => Retry::AtOnce,
-            (None, None) => RETRY_WITHOUT_POLICY,
+            (None, None) if level < FeatureLevel::TEN => RETRY_WITHOUT_POLICY,
+            (None, _) => Retry::AtOnce,
         };
         changes.extend([keys::RETRY.change(Some(retry))]);
+    }
+    if (sets_dead || sets_retry) && dead.is_none() && level >= FeatureLevel::TEN {
+        changes.insert(keys::MAX_DELIVERIES.name(), Some(keys::UNLIMITED.to_owned()));
     }
     Ok(changes)
 }
 
 fn reject_unsupported(wanted: &v1::Subscription) -> Result<(), CallError> {
-    let is_push = wanted.push_config.as_ref().is_some_and(|push| !push.push_endpoint.is_empty());
     reject_used(&[
-        ("push_config", is_push),
         ("bigquery_config", is_set(wanted.bigquery_config.as_ref())),
         ("bigtable_config", is_set(wanted.bigtable_config.as_ref())),
         ("cloud_storage_config", is_set(wanted.cloud_storage_config.as_ref())),
-        ("enable_exactly_once_delivery", wanted.enable_exactly_once_delivery),
-        ("detached", wanted.detached),
         ("message_transforms", !wanted.message_transforms.is_empty()),
         ("tags", !wanted.tags.is_empty()),
     ])
@@ -115,6 +148,8 @@ fn dead_letters(policy: Option<&v1::DeadLetterPolicy>) -> Result<Changes, CallEr
             keys::MAX_DELIVERIES.change(Some(1_000)),
             keys::DEAD_RETENTION.change(None),
             keys::POISON.change(None),
+            (DEAD_TOPIC_PATH, None),
+            (DEAD_SUBSCRIPTION, None),
         ]
         .into());
     };
@@ -153,30 +188,41 @@ fn retry(policy: v1::RetryPolicy) -> Result<Retry, CallError> {
     Ok(Retry::List(std::iter::successors(Some(first), next).map(Span::Exact).collect()))
 }
 
-/// Describes any queue as a subscription. Of several topics, the first one is reported.
+/// Describes any queue as a subscription, with its topic and its dead-letter topic if they exist.
 pub(crate) fn describe(
     project: Project<'_>,
-    queue: &QueueDefinition,
+    queue: &Queue,
+    topic: Option<&Topic>,
+    dead_topic: Option<&Topic>,
 ) -> Result<v1::Subscription, CallError> {
     let (settings, policy) = (&queue.settings, Policy::parse(&queue.name, &queue.settings)?);
-    let topic = queue.topics.first().map(|(topic, _)| project.path(TOPICS, topic));
+    let of_topic = topic.and_then(|it| time::from_setting(it.settings.get(RETENTION)?));
+    let topic =
+        topic.map(|it| projects::path(project, it)).or_else(|| settings.get(DETACHED).cloned());
+    let dead_topic = dead_topic
+        .filter(|it| !projects::is_retired(*it))
+        .map(|it| projects::path(project, it))
+        .or_else(|| settings.get(DEAD_TOPIC_PATH).cloned());
     let retention = [RETENTION, keys::TTL.name()]
         .iter()
         .find_map(|key| time::from_setting(settings.get(*key)?));
     Ok(v1::Subscription {
-        name: project.path(SUBSCRIPTIONS, &queue.name),
-        topic: topic.unwrap_or_else(|| "_deleted-topic_".to_owned()),
-        push_config: Some(v1::PushConfig::default()),
+        name: projects::path(project, queue),
+        detached: settings.contains_key(DETACHED),
+        enable_exactly_once_delivery: settings.contains_key(EXACTLY_ONCE),
+        topic_message_retention_duration: of_topic.and_then(time::duration_to_wire),
+        topic: topic.unwrap_or_else(|| names::DELETED_TOPIC.to_owned()),
+        push_config: Some(push::config::of(settings).unwrap_or_default()),
         ack_deadline_seconds: policy.lease.as_secs().try_into().unwrap_or(i32::MAX),
         retain_acked_messages: settings.contains_key(RETAIN_ACKED),
         message_retention_duration: time::duration_to_wire(retention.unwrap_or(limits::WEEK)),
         labels: labels::of(settings),
         enable_message_ordering: is_ordered(settings),
         // A policy without a time means that the subscription never expires.
-        expiration_policy: Some(v1::ExpirationPolicy::default()),
+        expiration_policy: Some(labels::unpack(settings, EXPIRATION).unwrap_or_default()),
         filter: describe_filter(settings).to_owned(),
         dead_letter_policy: policy.dead_letter_topic.map(|topic| v1::DeadLetterPolicy {
-            dead_letter_topic: project.path(TOPICS, &topic),
+            dead_letter_topic: dead_topic.unwrap_or_else(|| project.path(TOPICS, &topic)),
             max_delivery_attempts: policy.failures_max.into(),
         }),
         retry_policy: describe_retry(keys::RETRY.text(settings)),
@@ -201,7 +247,7 @@ fn describe_filter(settings: &Settings) -> &str {
     settings.get(FILTER).filter(is_current).map_or(own, String::as_str)
 }
 
-fn describe_retry(text: &str) -> Option<v1::RetryPolicy> {
+pub(crate) fn describe_retry(text: &str) -> Option<v1::RetryPolicy> {
     let mut delays = text.split([' ', ',', ':']).filter_map(time::from_setting);
     let first = delays.next().filter(|_| text != RETRY_WITHOUT_POLICY.to_string())?;
     Some(v1::RetryPolicy {
@@ -216,9 +262,13 @@ mod tests {
 
     use super::*;
 
+    fn initial(wanted: &v1::Subscription) -> Result<Changes, CallError> {
+        super::initial(wanted, FeatureLevel::NEWEST)
+    }
+
     fn described(settings: Settings) -> v1::Subscription {
-        let queue = QueueDefinition { name: "s".to_owned(), topics: Vec::new(), settings };
-        describe(Project::parse("projects/p").unwrap(), &queue).unwrap()
+        let queue = Queue { name: "s".to_owned(), settings, ..Queue::default() };
+        describe(Project::parse("projects/p").unwrap(), &queue, None, None).unwrap()
     }
 
     fn dead_letter_policy(topic: &str, max_delivery_attempts: i32) -> v1::Subscription {
@@ -232,7 +282,10 @@ mod tests {
         let (plain, dead) = (v1::Subscription::default(), dead_letter_policy("dead", 0));
         let retrying = v1::Subscription { retry_policy: Some(Default::default()), ..plain.clone() };
         let retry = |wanted, current| {
-            changes(wanted, current, &["dead_letter_policy"]).unwrap().remove("retry").flatten()
+            changes(wanted, current, &["dead_letter_policy"], FeatureLevel::NINE)
+                .unwrap()
+                .remove("retry")
+                .flatten()
         };
         assert_eq!(retry(&dead, &plain).unwrap(), "none");
         assert_eq!(retry(&plain, &dead).unwrap(), "exponential 10ms 10min");

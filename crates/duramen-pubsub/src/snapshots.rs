@@ -1,40 +1,41 @@
-//! Snapshots, and seeking to a snapshot or a time. A snapshot is a label of its topic, so it
-//! outlives its subscription and ends with the topic.
+//! Snapshots. A snapshot is a label of its topic, so it outlives its subscription and ends with the topic.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use duramen_broker::Source;
-use duramen_metadata::{Topic, TopicEdit};
-use duramen_queue::Start;
-use duramen_types::Timestamp;
+use duramen_metadata::{Queue, Topic, TopicEdit};
+use duramen_types::{FeatureLevel, Timestamp};
 use tonic::Code;
 
 use crate::call::Call;
 use crate::error::{CallError, reject_used};
 use crate::format::Snapshot;
-use crate::names::{self, Project, SNAPSHOTS, SUBSCRIPTIONS, TOPICS};
+use crate::names::{self, Project, SNAPSHOTS};
 use crate::page::Page;
-use crate::v1::seek_request::Target;
-use crate::{labels, limits, time, topics, v1};
+use crate::{labels, limits, projects, time, topics, v1};
 
-/// Precedes the name of a snapshot in the key of its label.
+/// Precedes the full name of a snapshot in the key of its label. Below feature level 10, it precedes
+/// only the last part, and the snapshot answers in every project.
 const PREFIX: &str = "label.pubsub.snapshot.";
 
 pub(crate) async fn create(
     call: Call,
-    request: v1::CreateSnapshotRequest,
+    mut request: v1::CreateSnapshotRequest,
 ) -> Result<v1::Snapshot, CallError> {
-    let (project, name) = names::parse(SNAPSHOTS, &request.name)?;
-    let (_, queue) = names::parse(SUBSCRIPTIONS, &request.subscription)?;
+    let (project, queue) = projects::find_fresh::<Queue>(&call, &request.subscription).await?;
+    if request.name.is_empty() {
+        request.name = call.invent_name(project, SNAPSHOTS);
+    }
+    let (project, id) = names::parse(SNAPSHOTS, &request.name)?;
+    let name = if call.level() >= FeatureLevel::TEN { &request.name } else { id };
     reject_used(&[("tags", !request.tags.is_empty())])?;
     let labels = labels::encode(&request.labels)?.unwrap_or_default();
-    call.refresh().await?;
-    if lookup(&call, name)?.is_some() {
+    if lookup(&call, &request.name)?.is_some() {
         let problem = format_args!("snapshot {name:?} already exists");
         return Err(CallError::new(Code::AlreadyExists, problem));
     }
-    let partitions = call.broker().queues().describe_queue(&call.session, queue).await?;
+    let partitions = call.broker().queues().describe_queue(&call.session, &queue.name).await?;
     let topic = topics::find(&call, only_topic(partitions.iter().map(|(source, _)| source))?)?;
     let (mut offsets, mut oldest) = (Vec::new(), call.node.env.clock.now());
     for (_, summary) in partitions {
@@ -56,8 +57,8 @@ pub(crate) async fn get(
     call: Call,
     request: v1::GetSnapshotRequest,
 ) -> Result<v1::Snapshot, CallError> {
-    let (project, name) = names::parse(SNAPSHOTS, &request.snapshot)?;
-    let (topic, snapshot) = find(&call, name).await?;
+    let (project, _) = names::parse(SNAPSHOTS, &request.snapshot)?;
+    let (topic, name, snapshot) = find(&call, &request.snapshot).await?;
     Ok(describe(project, name, &topic, &snapshot))
 }
 
@@ -66,9 +67,9 @@ pub(crate) async fn update(
     request: v1::UpdateSnapshotRequest,
 ) -> Result<v1::Snapshot, CallError> {
     let wanted = request.snapshot.unwrap_or_default();
-    let (project, name) = names::parse(SNAPSHOTS, &wanted.name)?;
+    let (project, _) = names::parse(SNAPSHOTS, &wanted.name)?;
     topics::masked(request.update_mask.as_ref(), &["labels"])?;
-    let (topic, mut snapshot) = find(&call, name).await?;
+    let (topic, name, mut snapshot) = find(&call, &wanted.name).await?;
     snapshot.labels = labels::encode(&wanted.labels)?.unwrap_or_default();
     store(&call, &topic, name, Some(&snapshot)).await?;
     Ok(describe(project, name, &topic, &snapshot))
@@ -78,8 +79,7 @@ pub(crate) async fn delete(
     call: Call,
     request: v1::DeleteSnapshotRequest,
 ) -> Result<(), CallError> {
-    let (_, name) = names::parse(SNAPSHOTS, &request.snapshot)?;
-    let (topic, _) = find(&call, name).await?;
+    let (topic, name, _) = find(&call, &request.snapshot).await?;
     store(&call, &topic, name, None).await
 }
 
@@ -91,6 +91,9 @@ pub(crate) async fn list(
     call.refresh().await?;
     let (topics, now) = (visible_topics(&call)?, call.node.env.clock.now());
     let all = topics.iter().flat_map(|topic| stored_names(topic).map(move |name| (name, topic)));
+    let all = all.filter(|(name, _)| {
+        names::parse(SNAPSHOTS, name).ok().is_none_or(|(own, _)| own == project)
+    });
     let all: BTreeMap<_, _> =
         all.filter(|(name, topic)| current(topic, name, now).is_some()).collect();
     let mut page = Page::new(request.page_size, &request.page_token);
@@ -105,63 +108,22 @@ pub(crate) async fn of_topic(
     call: Call,
     request: v1::ListTopicSnapshotsRequest,
 ) -> Result<v1::ListTopicSnapshotsResponse, CallError> {
-    let (project, name) = names::parse(TOPICS, &request.topic)?;
-    call.refresh().await?;
+    let (project, topic) = projects::find_fresh::<Topic>(&call, &request.topic).await?;
+    let name = &topic.name;
     let (topic, now) = (topics::find(&call, name)?, call.node.env.clock.now());
     let mut page = Page::new(request.page_size, &request.page_token);
     if topics::may_see_settings(&call, name) {
         for name in stored_names(&topic) {
-            page.offer(name, || current(&topic, name, now).map(|_| project.path(SNAPSHOTS, name)));
+            page.offer(name, || current(&topic, name, now).map(|_| path(project, name)));
         }
     }
     let (snapshots, next_page_token) = page.finish();
     Ok(v1::ListTopicSnapshotsResponse { snapshots, next_page_token })
 }
 
-pub(crate) async fn seek(
-    call: Call,
-    request: v1::SeekRequest,
-) -> Result<v1::SeekResponse, CallError> {
-    let (_, queue) = names::parse(SUBSCRIPTIONS, &request.subscription)?;
-    match request.target {
-        Some(Target::Time(wire)) => {
-            let start = Start::Time(time::from_wire(wire));
-            call.broker()
-                .queues()
-                .reset_queue(&call.session, queue, |_| Some(start), Some(0))
-                .await?;
-        }
-        Some(Target::Snapshot(name)) => seek_snapshot(&call, queue, &name).await?,
-        None => return Err(CallError::invalid("target", "must be a time or a snapshot")),
-    }
-    Ok(v1::SeekResponse {})
-}
-
-async fn seek_snapshot(call: &Call, queue: &str, name: &str) -> Result<(), CallError> {
-    let (topic, snapshot) = find(call, names::parse(SNAPSHOTS, name)?.1).await?;
-    let (_, sources) = call.broker().queues().find_queue(&call.session, queue).await?;
-    if only_topic(sources.iter())? != topic.name {
-        let problem = "the snapshot and the subscription have different topics";
-        return Err(CallError::new(Code::FailedPrecondition, problem));
-    }
-    let offset = |partition: u32| snapshot.offsets.get(partition as usize).copied();
-    // A partition without an offset was added after the snapshot.
-    let start = |source: &Source| {
-        Some(offset(source.id.partition.get()).map_or(Start::Earliest, Start::Offset))
-    };
-    let planned = call.broker().queues().reset_queue(&call.session, queue, start, None).await?;
-    if planned
-        .iter()
-        .any(|(it, _)| offset(it.partition.get()).is_some_and(|first| first < it.offset))
-    {
-        let problem = "the topic no longer has the first messages of the snapshot: seek to a time";
-        return Err(CallError::new(Code::FailedPrecondition, problem));
-    }
-    call.broker().queues().reset_queue(&call.session, queue, start, Some(0)).await?;
-    Ok(())
-}
-
-fn only_topic<'a>(mut sources: impl Iterator<Item = &'a Source>) -> Result<&'a str, CallError> {
+pub(crate) fn only_topic<'a>(
+    mut sources: impl Iterator<Item = &'a Source>,
+) -> Result<&'a str, CallError> {
     match sources.next() {
         Some(first) if sources.all(|other| other.topic == first.topic) => Ok(&first.topic),
         _ => Err(CallError::new(
@@ -194,17 +156,30 @@ async fn store(
     Ok(())
 }
 
-async fn find(call: &Call, name: &str) -> Result<(Arc<Topic>, Snapshot), CallError> {
+/// A snapshot's topic, the name in the key of its label, and its content.
+type Found<'a> = (Arc<Topic>, &'a str, Snapshot);
+
+pub(crate) async fn find<'a>(call: &Call, path: &'a str) -> Result<Found<'a>, CallError> {
     call.refresh().await?;
-    let missing =
-        || CallError::new(Code::NotFound, format_args!("snapshot {name:?} does not exist"));
-    lookup(call, name)?.ok_or_else(missing)
+    lookup(call, path)?.ok_or_else(|| CallError::not_found(path))
 }
 
-fn lookup(call: &Call, name: &str) -> Result<Option<(Arc<Topic>, Snapshot)>, CallError> {
-    let now = call.node.env.clock.now();
-    let mut topics = visible_topics(call)?.into_iter();
-    Ok(topics.find_map(|topic| current(&topic, name, now).map(|snapshot| (topic, snapshot))))
+fn lookup<'a>(call: &Call, path: &'a str) -> Result<Option<Found<'a>>, CallError> {
+    let (now, (_, id)) = (call.node.env.clock.now(), names::parse(SNAPSHOTS, path)?);
+    let within = |topic: &Arc<Topic>| {
+        [path, id]
+            .into_iter()
+            .find_map(|name| current(topic, name, now).map(|it| (Arc::clone(topic), name, it)))
+    };
+    Ok(visible_topics(call)?.iter().find_map(within))
+}
+
+fn path(project: Project<'_>, stored: &str) -> String {
+    if names::parse(SNAPSHOTS, stored).is_ok() {
+        stored.to_owned()
+    } else {
+        project.path(SNAPSHOTS, stored)
+    }
 }
 
 /// Returns the topics whose labels the caller may see.
@@ -230,8 +205,8 @@ fn current(topic: &Topic, name: &str, now: Timestamp) -> Option<Snapshot> {
 
 fn describe(project: Project<'_>, name: &str, topic: &Topic, snapshot: &Snapshot) -> v1::Snapshot {
     v1::Snapshot {
-        name: project.path(SNAPSHOTS, name),
-        topic: project.path(TOPICS, &topic.name),
+        name: path(project, name),
+        topic: projects::path(project, topic),
         expire_time: Some(time::to_wire(snapshot.expires_at)),
         labels: labels::decode(&snapshot.labels),
     }

@@ -2,13 +2,17 @@
 //!
 //! Leases do not end with their stream: the client may reconnect and acknowledge the messages.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_broker::{BrokerError, Receipt, Received};
+use duramen_metadata::Queue;
+use duramen_net::Charge;
 use duramen_net::grpc::{Charged, Messages};
 use duramen_queue::{DeliveryId, Outcome, Settled};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
+use prost::Message as _;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
@@ -20,7 +24,7 @@ use crate::call::Call;
 use crate::decode::{Encoded, Shape};
 use crate::error::CallError;
 use crate::format::AckId;
-use crate::names::{self, SUBSCRIPTIONS};
+use crate::labels::EXACTLY_ONCE;
 use crate::pull::{self, Room};
 use crate::v1::streaming_pull_response::SubscriptionProperties;
 use crate::window::{Outstanding, Window};
@@ -51,9 +55,10 @@ async fn run(
     responses: mpsc::Sender<Response>,
 ) -> Result<(), CallError> {
     let Some(encoded) = requests.message().await? else { return Ok(()) };
-    let (first, charge) = Shape::ACK.decode::<v1::StreamingPullRequest>(encoded, &call.account)?;
-    let queue = names::parse(SUBSCRIPTIONS, &first.subscription)?.1.to_owned();
-    let (definition, _) = call.broker().queues().find_queue(&call.session, &queue).await?;
+    let (first, charge) = call
+        .decode::<v1::StreamingPullRequest>(Shape::ACK, encoded, requests.is_compressed())
+        .await?;
+    pull::open(call, &first.subscription).await?;
     let limit = |limit: i64| usize::try_from(limit).ok().filter(|it| *it > 0).unwrap_or(usize::MAX);
     let limit = Room {
         messages: limit(first.max_outstanding_messages),
@@ -61,14 +66,12 @@ async fn run(
     };
     let stream = Stream {
         call,
-        queue,
+        subscription: first.subscription.clone(),
         window: call.node.windows.open(call.node.env.random.next_u64(), limit),
         lease: watch::Sender::new(None),
-        is_ordered: settings::is_ordered(&definition.settings),
         answers_pings: first.protocol_version > 0,
         responses,
     };
-    drop(definition);
     stream.handle(first).await?;
     drop(charge);
     tokio::select! {
@@ -80,11 +83,10 @@ async fn run(
 
 struct Stream<'a> {
     call: &'a Call,
-    queue: String,
+    subscription: String,
     window: Window<'a>,
     /// The ack deadline of the next messages; `None` for that of the subscription.
     lease: watch::Sender<Option<Duration>>,
-    is_ordered: bool,
     /// Whether the client expects a response to each empty request.
     answers_pings: bool,
     responses: mpsc::Sender<Response>,
@@ -94,7 +96,8 @@ impl Stream<'_> {
     async fn read(&self, mut requests: Messages<Encoded>) -> Result<(), CallError> {
         while let Some(encoded) = requests.message().await? {
             self.call.session.requests().admit_urgent(1)?;
-            let (request, _charge) = Shape::ACK.decode(encoded, &self.call.account)?;
+            let (request, _charge) =
+                self.call.decode(Shape::ACK, encoded, requests.is_compressed()).await?;
             self.handle(request).await?;
         }
         Ok(())
@@ -107,14 +110,23 @@ impl Stream<'_> {
         }
         let verdicts = verdicts(&request)?;
         if !verdicts.is_empty() {
-            return acknowledge::settle(self.call, &self.queue, verdicts).await;
-        }
-        if self.answers_pings {
+            let results = acknowledge::settle(self.call, &self.subscription, &verdicts).await?;
+            if !results.is_empty() {
+                let message = acknowledge::confirmation(&verdicts, results);
+                let charge = self
+                    .call
+                    .account
+                    .take_now(message.encoded_len())
+                    .ok_or(BrokerError::Overloaded)?;
+                self.send(response(&*self.queue().await?, message, Some(Arc::new(charge)))).await?;
+            }
+        } else if self.answers_pings {
             // If the channel is full, the waiting response answers the ping.
-            drop(
-                self.responses
-                    .try_send(self.response(Charged { message: Vec::new(), charge: None })),
-            );
+            drop(self.responses.try_send(response(
+                &*self.queue().await?,
+                Default::default(),
+                None,
+            )));
         }
         Ok(())
     }
@@ -127,17 +139,21 @@ impl Stream<'_> {
             let room = self.wait_for_room(&mut checks).await?;
             self.call.session.reads().wait().await;
             let lease = *self.lease.borrow();
-            let leasing = pull::lease(self.call, &self.queue, room, limits::PULL_WAIT, lease);
-            let Some(received) = leasing.await? else {
+            let leasing =
+                pull::lease(self.call, &self.subscription, room, limits::PULL_WAIT, lease);
+            let Some((queue, received)) = leasing.await? else {
                 self.window.expire();
                 continue;
             };
             self.window.add(outstanding(&received));
-            let messages = pull::convert(self.call, &self.queue, received, self.window.id);
-            self.responses
-                .send(self.response(messages))
-                .await
-                .map_err(|_| BrokerError::ShuttingDown)?;
+            let Charged { message: received_messages, charge } =
+                pull::convert(self.call, &queue, received, self.window.id)?;
+            self.send(response(
+                &queue,
+                v1::StreamingPullResponse { received_messages, ..Default::default() },
+                charge,
+            ))
+            .await?;
         }
     }
 
@@ -164,8 +180,12 @@ impl Stream<'_> {
         let probe =
             |it: &Receipt| Receipt { delivery: DeliveryId { number: 0, ..it.delivery }, ..*it };
         let probes = receipts.iter().map(|receipt| (probe(receipt), Outcome::Release)).collect();
-        let results =
-            self.call.broker().queues().settle(&self.call.session, &self.queue, probes).await?;
+        let results = self
+            .call
+            .broker()
+            .queues()
+            .settle(&self.call.session, &self.queue().await?.name, probes)
+            .await?;
         let ended =
             receipts.into_iter().zip(results).filter(|(_, it)| *it == Settled::AlreadyEnded);
         let stream = self.window.id;
@@ -175,18 +195,25 @@ impl Stream<'_> {
         Ok(!ended.is_empty())
     }
 
-    fn response(&self, Charged { message, charge }: Charged<Vec<v1::ReceivedMessage>>) -> Response {
-        let properties = SubscriptionProperties {
-            exactly_once_delivery_enabled: false,
-            message_ordering_enabled: self.is_ordered,
-        };
-        let message = v1::StreamingPullResponse {
-            received_messages: message,
-            subscription_properties: Some(properties),
-            ..Default::default()
-        };
-        Charged { message, charge }
+    async fn queue(&self) -> Result<Arc<Queue>, CallError> {
+        pull::open(self.call, &self.subscription).await
     }
+
+    async fn send(&self, response: Response) -> Result<(), CallError> {
+        Ok(self.responses.send(response).await.map_err(|_| BrokerError::ShuttingDown)?)
+    }
+}
+
+fn response(
+    queue: &Queue,
+    mut message: v1::StreamingPullResponse,
+    charge: Option<Arc<Charge>>,
+) -> Response {
+    message.subscription_properties = Some(SubscriptionProperties {
+        exactly_once_delivery_enabled: queue.settings.contains_key(EXACTLY_ONCE),
+        message_ordering_enabled: settings::is_ordered(&queue.settings),
+    });
+    Charged { message, charge }
 }
 
 /// When a full stream next asks the broker about its messages.

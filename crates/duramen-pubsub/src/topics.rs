@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use duramen_broker::{BrokerError, Operation, Resource};
-use duramen_metadata::{Settings, Topic, TopicEdit, TopicRequest};
-use duramen_types::TopicId;
+use duramen_metadata::{Settings, Topic, TopicRequest};
 use prost::Message as _;
 
 use crate::call::Call;
@@ -12,10 +11,10 @@ use crate::error::{CallError, is_set, reject_used};
 use crate::labels::{self, Changes, LABELS, RETENTION};
 use crate::names::{self, Project, TOPICS};
 use crate::page::Page;
-use crate::{limits, message, time, v1};
+use crate::{limits, message, projects, retired, time, v1, validation};
 
 /// The fields that a client can change.
-const MUTABLE: [&str; 2] = ["labels", "message_retention_duration"];
+const MUTABLE: [&str; 3] = ["labels", "message_retention_duration", "schema_settings"];
 
 /// The `max.message.bytes` of a new topic: the largest request, and the headers that are added.
 const MESSAGE_BYTES: usize = limits::PUBLISH_BYTES_MAX + (64 << 10);
@@ -27,18 +26,27 @@ pub(crate) async fn publish(
     call: Call,
     request: v1::PublishRequest,
 ) -> Result<v1::PublishResponse, CallError> {
-    let (_, topic) = names::parse(TOPICS, &request.topic)?;
     check_count(request.messages.len())?;
     let bytes = request.encoded_len() + request.messages.len() * ID_HEADER_BYTES;
     call.session.writes().admit(bytes).await?;
-    let (random, now) = (&call.node.env.random, call.node.env.clock.now());
-    let (high, low) = (random.next_u64(), random.next_u64());
+    let random = &call.node.env.random;
+    let now = call.node.env.clock.now();
+    let high = random.next_u64();
+    let low = random.next_u64();
     let id = |index| format!("{high:016x}{:016x}", low.wrapping_add(index as u64));
     let message_ids: Vec<_> = (0..request.messages.len()).map(id).collect();
     let messages = request.messages.into_iter().zip(&message_ids);
-    let records =
+    let mut records: Vec<_> =
         messages.map(|(it, id)| message::to_record(it, id, now)).collect::<Result<_, _>>()?;
-    call.broker().log().publish(&call.session, topic, records).await?;
+    let topic: Arc<Topic> = projects::find(&call, &request.topic).await?;
+    if topic.settings.contains_key(validation::SETTINGS) {
+        Box::pin(validation::check_and_mark(&call, &topic, &mut records)).await?;
+        // Meanwhile, another project may have got the stored name.
+        if projects::find::<Topic>(&call, &request.topic).await?.id != topic.id {
+            return Err(CallError::new(tonic::Code::Unavailable, "the topic was replaced"));
+        }
+    }
+    call.broker().log().publish(&call.session, &topic.name, records).await?;
     Ok(v1::PublishResponse { message_ids })
 }
 
@@ -51,33 +59,58 @@ fn check_count(messages: usize) -> Result<(), CallError> {
 }
 
 pub(crate) async fn create(call: Call, topic: v1::Topic) -> Result<v1::Topic, CallError> {
-    let (project, name) = names::parse(TOPICS, &topic.name)?;
+    let call = &call;
+    let (project, id) = names::parse(TOPICS, &topic.name)?;
     let (mut settings, _) = labels::split(changes(&topic, &MUTABLE)?);
     settings.insert("max.message.bytes".to_owned(), MESSAGE_BYTES.to_string());
-    let created = describe(project, name, &settings);
-    let request = TopicRequest { name: name.to_owned(), settings, ..TopicRequest::default() };
-    call.broker().topics().create_topic(&call.session, request, false).await?;
-    Ok(created)
+    let schema = validation::settings_label(call, topic.schema_settings.clone()).await?;
+    settings.extend(schema.map(|it| (validation::SETTINGS.to_owned(), it)));
+    let earlier: Vec<Arc<Topic>> =
+        call.metadata(|state| projects::created_as(state, project, id).cloned().collect())?;
+    for topic in earlier {
+        retired::sweep(&call.node, &topic).await;
+    }
+    let created: Arc<Topic> =
+        projects::create(call, &topic.name, settings, |name, settings| async move {
+            let request = TopicRequest { name, settings, ..TopicRequest::default() };
+            Ok(call
+                .broker()
+                .topics()
+                .create_topic(&call.session, request, false)
+                .await
+                .map(drop)?)
+        })
+        .await?;
+    retired::redirect_dead_letters(call, &topic.name, &created.name).await?;
+    Ok(describe(topic.name, &created.settings))
 }
 
 pub(crate) async fn get(call: Call, request: v1::GetTopicRequest) -> Result<v1::Topic, CallError> {
-    let (project, name) = names::parse(TOPICS, &request.topic)?;
-    call.refresh().await?;
-    show(&call, project, name)
+    let (project, topic) = projects::find_fresh::<Topic>(&call, &request.topic).await?;
+    call.session.authorize(Operation::Describe, Resource::Topic(&topic.name))?;
+    let mut shown = show(&call, project, &topic);
+    if let Some(settings) = &mut shown.schema_settings {
+        validation::mark_if_deleted(&call, settings).await;
+    }
+    Ok(shown)
 }
 
 pub(crate) async fn update(
     call: Call,
     request: v1::UpdateTopicRequest,
 ) -> Result<v1::Topic, CallError> {
-    let topic = request.topic.unwrap_or_default();
-    let (project, name) = names::parse(TOPICS, &topic.name)?;
-    let (set, unset) =
-        labels::split(changes(&topic, &masked(request.update_mask.as_ref(), &MUTABLE)?)?);
-    call.refresh().await?;
-    let edit = TopicEdit { name: name.to_owned(), set, unset, replication_factor: 0 };
-    let (changed, _) = call.broker().topics().alter_topic(&call.session, &edit, false).await?;
-    Ok(describe(project, name, &changed.labels))
+    let wanted = request.topic.unwrap_or_default();
+    let fields =
+        masked(request.update_mask.as_ref(), &[&MUTABLE[..], &validation::FIELDS].concat())?;
+    let mut changes = changes(&wanted, &fields)?;
+    let (project, topic) = projects::find_fresh::<Topic>(&call, &wanted.name).await?;
+    if fields.iter().any(|it| it.starts_with("schema_settings")) {
+        call.session.authorize(Operation::AlterConfigs, Resource::Topic(&topic.name))?;
+        let merged = validation::merge(&topic, wanted.schema_settings, &fields);
+        changes.insert(validation::SETTINGS, validation::settings_label(&call, merged).await?);
+    }
+    call.alter_topic(&topic.name, changes).await?;
+    Ok(show(&call, project, &*projects::find(&call, &wanted.name).await?))
 }
 
 pub(crate) async fn list(
@@ -89,15 +122,24 @@ pub(crate) async fn list(
     let mut all = call.broker().topics().topic_ids(&call.session)?;
     all.sort();
     let mut page = Page::new(request.page_size, &request.page_token);
-    all.iter().for_each(|(name, _)| page.offer(name, || show(&call, project, name).ok()));
+    for (name, _) in &all {
+        let listed =
+            || find(&call, name).ok().filter(|it| projects::is_listed(&call, project, &**it));
+        page.offer(name, || listed().map(|it| show(&call, project, &it)));
+    }
     let (topics, next_page_token) = page.finish();
     Ok(v1::ListTopicsResponse { topics, next_page_token })
 }
 
 pub(crate) async fn delete(call: Call, request: v1::DeleteTopicRequest) -> Result<(), CallError> {
-    let (_, name) = names::parse(TOPICS, &request.topic)?;
-    call.refresh().await?;
-    call.broker().topics().delete_topic(&call.session, name, TopicId::NIL).await?;
+    let (_, topic) = projects::find_fresh::<Topic>(&call, &request.topic).await?;
+    if projects::has_project(&*topic)
+        && call.metadata(|state| state.queues().of_topic(topic.id).next().is_some())?
+    {
+        return retired::retire(&call, &topic).await;
+    }
+    call.broker().topics().delete_topic(&call.session, &topic.name, topic.id).await?;
+    call.broker().housekeeping().spread_metadata().await;
     Ok(())
 }
 
@@ -124,19 +166,19 @@ pub(crate) fn masked<'a>(
     Ok(fields)
 }
 
-fn show(call: &Call, project: Project<'_>, name: &str) -> Result<v1::Topic, CallError> {
-    let (topic, hidden) = (find(call, name)?, Settings::new());
-    Ok(describe(
-        project,
-        name,
-        if may_see_settings(call, name) { &topic.settings } else { &hidden },
-    ))
+fn show(call: &Call, project: Project<'_>, topic: &Topic) -> v1::Topic {
+    let hidden = Settings::new();
+    describe(
+        projects::path(project, topic),
+        if may_see_settings(call, &topic.name) { &topic.settings } else { &hidden },
+    )
 }
 
-fn describe(project: Project<'_>, name: &str, settings: &Settings) -> v1::Topic {
+fn describe(name: String, settings: &Settings) -> v1::Topic {
     let retention = settings.get(RETENTION).and_then(|text| time::from_setting(text));
     v1::Topic {
-        name: project.path(TOPICS, name),
+        name,
+        schema_settings: labels::unpack(settings, validation::SETTINGS),
         labels: labels::of(settings),
         message_retention_duration: retention.and_then(time::duration_to_wire),
         state: v1::topic::State::Active.into(),
@@ -147,7 +189,6 @@ fn describe(project: Project<'_>, name: &str, settings: &Settings) -> v1::Topic 
 /// Returns the settings for some fields of a topic.
 fn changes(topic: &v1::Topic, fields: &[&str]) -> Result<Changes, CallError> {
     reject_used(&[
-        ("schema_settings", is_set(topic.schema_settings.as_ref())),
         ("message_storage_policy", is_set(topic.message_storage_policy.as_ref())),
         ("ingestion_data_source_settings", is_set(topic.ingestion_data_source_settings.as_ref())),
         ("kms_key_name", !topic.kms_key_name.is_empty()),

@@ -36,6 +36,9 @@ const CALLS: [(&str, &[&str]); 10] = [
             "duramen-broker/src/access/session.rs",
             "duramen-broker/src/housekeeping.rs",
             "duramen-amqp/src/node.rs",
+            "duramen-pubsub/src/retired.rs",
+            // Only reads schemas with it.
+            "duramen-pubsub/src/validation.rs",
             // Only sets labels with it, for a client that may create or delete the queue.
             "duramen-broker/src/queues/own_topic.rs",
         ],

@@ -11,6 +11,7 @@ use duramen_queue::keys::DEAD_LETTERS;
 use duramen_report::shell::duramen;
 use duramen_topology::labels::ID;
 use duramen_topology::{Change, Topology, names};
+use duramen_types::label::PUBSUB_NAME;
 
 use super::progress::Progress;
 use super::readers::list_queues;
@@ -108,7 +109,9 @@ pub(super) fn select(
         if let Some(own) = existing.queues.get(name) {
             // The workers of an unrelated queue must not get these messages.
             let is_restored = own.topics.keys().any(|topic| restored_topics.contains(topic));
-            if existing.cluster != manifest.cluster && !is_restored {
+            let is_of_other_project =
+                own.settings.get(PUBSUB_NAME) != queue.settings.get(PUBSUB_NAME);
+            if (existing.cluster != manifest.cluster && !is_restored) || is_of_other_project {
                 return Err(CliError::Failed(format!(
                     "queue {name:?} exists: delete it, add --no-queues, or restore into another \
                      cluster"

@@ -90,6 +90,7 @@ pub(crate) struct ServerConfig {
     /// The enabled listeners for clients of other queue systems.
     pub(super) protocols: Vec<(Protocol, String)>,
     pub(super) amqp: duramen_amqp::AmqpOptions,
+    pub(super) push_hosts: duramen_pubsub::PushHosts,
 }
 
 impl ServerConfig {
@@ -132,6 +133,7 @@ impl ServerConfig {
             external: ExternalConfig::new(&options, kafka_listen.as_deref(), may_expose)?,
             protocols: options.protocols(may_expose)?,
             amqp: options.amqp(),
+            push_hosts: options.push_hosts()?,
             security: SecurityConfig::new(&options)?,
             id,
             dir,

@@ -93,6 +93,9 @@ pub(crate) struct Options {
     /// Address for clients of Google Cloud Pub/Sub [default: off]
     #[arg(long, value_name = "HOST:PORT", help_heading = PROTOCOLS)]
     pub(super) pubsub_listen: Option<String>,
+    /// Hosts that push subscriptions may call, such as app:8080 or *.example.com [default: none]
+    #[arg(long, value_name = "HOST[:PORT]", value_delimiter = ',', help_heading = PROTOCOLS)]
+    pub(super) push_hosts: Option<Vec<String>>,
     /// Address for clients of Amazon SQS [default: off]
     #[arg(long, value_name = "HOST:PORT", help_heading = PROTOCOLS)]
     pub(super) sqs_listen: Option<String>,

@@ -6,8 +6,10 @@ use duramen_amqp::AmqpOptions;
 use duramen_broker::Broker;
 use duramen_command::error::CliError;
 use duramen_env::{Env, Listener, TaskHandle};
+use duramen_pubsub::PushHosts;
 
 use super::address::{OFF, check_reach};
+use super::config::ServerConfig;
 use super::options::Options;
 
 /// The protocol of another queue system.
@@ -48,14 +50,15 @@ impl Protocol {
         env: &Env,
         listener: Arc<dyn Listener>,
         broker: Arc<Broker>,
-        amqp: AmqpOptions,
+        config: &ServerConfig,
         shutdown: impl Future<Output = ()> + Send + 'static,
     ) -> TaskHandle<()> {
-        let own = env.clone();
+        let (own, amqp, push_hosts) = (env.clone(), config.amqp, config.push_hosts.clone());
         env.tasks.critical(self.flag(), async move {
             match self {
                 Self::PubSub => {
-                    duramen_pubsub::serve(&own, listener, broker, Box::pin(shutdown)).await
+                    duramen_pubsub::serve(&own, listener, broker, push_hosts, Box::pin(shutdown))
+                        .await
                 }
                 Self::Sqs => duramen_sqs::serve(&own, listener, broker, Box::pin(shutdown)).await,
                 Self::Amqp => {
@@ -70,6 +73,12 @@ impl Protocol {
 }
 
 impl Options {
+    pub(super) fn push_hosts(&self) -> Result<PushHosts, CliError> {
+        PushHosts::parse(self.push_hosts.as_deref().unwrap_or_default()).map_err(|entry| {
+            CliError::Usage(format!("push_hosts takes HOST, HOST:PORT or *.DOMAIN, not {entry:?}"))
+        })
+    }
+
     pub(super) fn amqp(&self) -> AmqpOptions {
         self.exclusive_queue_bytes
             .map(|exclusive_bytes| AmqpOptions { exclusive_bytes })

@@ -119,8 +119,10 @@ pub(super) async fn run(
         };
         serve_kafka(&env, listener, Arc::clone(&broker), options, shutdown())
     });
+    // Push endpoints are not nodes, so their connections have neither the node's TLS nor its source address.
+    let outward = Env { net: Arc::clone(&context.env.net), ..env.clone() };
     let serve = |(it, listener)| {
-        Protocol::serve(it, &env, listener, Arc::clone(&broker), config.amqp, shutdown())
+        Protocol::serve(it, &outward, listener, Arc::clone(&broker), &config, shutdown())
     };
     let listeners: Vec<_> = protocols.into_iter().map(serve).chain(kafka).collect();
     let upkeep = env.tasks.critical("metrics-upkeep", upkeep(metrics));

@@ -10,7 +10,7 @@ use duramen_command::global_args::GlobalArgs;
 use super::*;
 
 /// Each option with two values, as they are written in the file. `insecure` has its own test.
-const OPTIONS: [(&str, [&str; 2]); 47] = [
+const OPTIONS: [(&str, [&str; 2]); 48] = [
     ("id", ["11", "22"]),
     ("dir", ["'one'", "'22'"]),
     ("listen", ADDRESSES),
@@ -37,6 +37,7 @@ const OPTIONS: [(&str, [&str; 2]); 47] = [
     ("log", ["'warn'", "'info,a=debug'"]),
     ("log_format", ["'json'", "'text'"]),
     ("pubsub_listen", ADDRESSES),
+    ("push_hosts", ["['one']", "['two']"]),
     ("sqs_listen", ADDRESSES),
     ("amqp_listen", ADDRESSES),
     ("exclusive_queue_bytes", NUMBERS),
@@ -125,6 +126,7 @@ fn effect(config: &ServerConfig, key: &str) -> String {
         "log" => &config.log.filter,
         "log_format" => &config.log.format,
         "pubsub_listen" | "sqs_listen" | "amqp_listen" | "azure_listen" => &protocol,
+        "push_hosts" => &config.push_hosts,
         "exclusive_queue_bytes" => &config.amqp.exclusive_bytes,
         "external_listen" => &external.listen,
         "external_advertise" => &external.advertised.client,
