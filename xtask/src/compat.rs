@@ -19,6 +19,7 @@ variable DURAMEN names the program to test; without it, an optimized one is buil
   java        Kafka's own client; needs Maven
   spring      Spring AMQP; needs Maven
   rabbitmq    the tests of amqp091-go and kombu, and Celery 5.6; needs Go, unshare and ip
+  clouds      the tests of Google's Pub/Sub client, moto and Azure's queue client; needs unshare and ip
   go          franz-go, sarama and kafka-go
   node        kafkajs
   pubsub-node Google's client of Pub/Sub for Node.js
@@ -35,7 +36,7 @@ variable DURAMEN names the program to test; without it, an optimized one is buil
   deploy      packages, image, compose file, chart, systemd unit and alerts; runs only if named;
               needs root on Debian, helm or micromamba, and a static program";
 
-const ALL: &str = "python,java,spring,rabbitmq,go,node,pubsub-node,sqs-azure,tools,frameworks,changelog,rdkafka,librdkafka";
+const ALL: &str = "python,java,spring,rabbitmq,clouds,go,node,pubsub-node,sqs-azure,tools,frameworks,changelog,rdkafka,librdkafka";
 
 /// Runs the chosen suites, even if one of them fails. Returns whether all passed.
 pub(crate) fn run(root: &Path, arguments: &[String]) -> bool {
@@ -103,6 +104,11 @@ fn suite(root: &Path, name: &str) -> Option<(Vec<Command>, Command)> {
         "tools" => python("-m pytest -q --confcutdir=. tools"),
         "rdkafka" | "librdkafka" => python(&format!("librdkafka/run.py {name}")),
         "rabbitmq" => python("-m rabbitmq.run"),
+        "clouds" => {
+            let (python, install) =
+                python::environment(root, name, "tests/compat/clouds/requirements.txt");
+            (install, command("", &python, "-m clouds.run"))
+        }
         "record" => python("-m differential.record"),
         "screenshots" => python("-m console.screenshots"),
         "deploy" => (Vec::new(), tool("bash", "run")),

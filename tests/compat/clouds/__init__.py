@@ -1,0 +1,1 @@
+"""The test suites of SQS, Pub/Sub and Azure Storage Queue."""
