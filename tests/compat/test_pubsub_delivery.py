@@ -48,8 +48,11 @@ def test_exactly_once_delivery_reports_each_acknowledgement(api):
     api.deadline(old, 0)
     requests, responses = api.stream()
     new = read(responses, 3)
-    failed = pytest.raises(InvalidArgument, api.ack, [new[0], old[1], new[2]]).value.metadata
+    pytest.raises(InvalidArgument, api.ack, old)
+    # After any other status, clients would report that the first acknowledgement has failed too.
+    failed = pytest.raises(Aborted, api.ack, [new[0], old[1], new[2]]).value.metadata
     assert failed == {old[1].ack_id: "PERMANENT_FAILURE_INVALID_ACK_ID", new[2].ack_id: "TRANSIENT_FAILURE_UNORDERED_ACK_ID"}
+    api.ack(new[:1])
     requests.put({"ack_ids": [old[1].ack_id, new[1].ack_id, new[2].ack_id]})
     confirmed = next(responses).acknowledge_confirmation
     assert (confirmed.invalid_ack_ids, confirmed.ack_ids) == ([old[1].ack_id], [new[1].ack_id, new[2].ack_id])

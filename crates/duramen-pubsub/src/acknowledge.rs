@@ -106,13 +106,15 @@ pub(crate) async fn settle(
 }
 
 /// Answers a unary call. Java's client takes every ack id that an error does not list as recorded. Python's
-/// repeats those after `ABORTED`, and takes all as recorded if the trailers are too long.
+/// repeats those after `ABORTED`, fails them after `INVALID_ARGUMENT`, and takes all as recorded if the
+/// trailers are too long.
 async fn answer(
     call: &Call,
     subscription: &str,
     verdicts: Vec<(AckId, Verdict)>,
 ) -> Result<(), CallError> {
     let results = settle(call, subscription, &verdicts).await?;
+    let has_recorded = results.contains(&AckResult::Recorded);
     let mut failures = verdicts.iter().zip(results).filter_map(|((id, _), result)| {
         let name = match result {
             AckResult::Recorded => return None,
@@ -131,7 +133,11 @@ async fn answer(
         return Ok(());
     }
     Err(Status::with_error_details_vec(
-        if failures.next().is_some() { Code::Aborted } else { Code::InvalidArgument },
+        if has_recorded || failures.next().is_some() {
+            Code::Aborted
+        } else {
+            Code::InvalidArgument
+        },
         "some ack ids are outdated, or out of order",
         [info.into()],
     )
