@@ -67,6 +67,8 @@ def test_deleted_topic_keeps_its_backlog_and_frees_its_name(cluster, name):
     pytest.raises(NotFound, old.publish, b"x")
     assert old.subscriber.get_subscription(subscription=old.subscription).topic == "_deleted-topic_"
     new, _ = projects(cluster, name)
+    described = run(cluster, f"topic describe {name}")
+    assert "label.pubsub.deleted" in described and old.topic in described
     new.subscription += "-new"
     new.create()
     new.publish(b"new")

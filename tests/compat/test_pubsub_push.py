@@ -61,9 +61,11 @@ def api(cluster, name):
     return Api(cluster.nodes[1]["pubsub"], name)
 
 
-def test_subscription_pushes_in_both_formats_and_returns_to_pull(api):
+def test_subscription_pushes_in_both_formats_and_returns_to_pull(cluster, api, name):
     with endpoint() as (url, requests):
         assert api.create(push_config={"push_endpoint": f"{url}?token=t"}).push_config.push_endpoint == f"{url}?token=t"
+        for shown in run(cluster, "queue list"), run(cluster, f"queue describe {name}"):
+            assert url in shown and "token=" not in shown
         [id] = api.publish(b"\xff", a="b")
         [(path, headers, body)] = wait_for(lambda: requests)
         time = json.loads(body)["message"]["publishTime"]
@@ -78,6 +80,8 @@ def test_subscription_pushes_in_both_formats_and_returns_to_pull(api):
         assert (body, found) == (b"bare", [["b"], [url.removeprefix("http://")], None, [id]])
 
         api.subscriber.modify_push_config(subscription=api.subscription, push_config={})
+        exports = {"paths": ["push_config", "bigquery_config", "cloud_storage_config"]}
+        api.subscriber.update_subscription(subscription={"name": api.subscription}, update_mask=exports)
         api.publish(b"pulled")
         assert bodies(api.pull(1)) == [b"pulled"] and len(requests) == 2
         pytest.raises(InvalidArgument, api.subscribe, push_config={"push_endpoint": url}, enable_exactly_once_delivery=True)

@@ -342,7 +342,7 @@ fn print(topic: &TopicDescription, problems: &Problems) -> Result<(), CliError> 
         return output::line("the configuration is hidden without the permission describe-configs");
     }
     let rows = config.iter().map(|entry| {
-        let origin = if entry.explicit { "topic" } else { "default" };
+        let origin = origin(&entry.name, entry.explicit.then_some("topic"));
         vec![entry.name.clone(), entry.value.clone(), origin.into()]
     });
     table::print(&["KEY", "VALUE", "SET BY"], rows.collect())
@@ -362,6 +362,11 @@ fn resizing(topic: &TopicDescription) -> Option<String> {
 
 fn topic_json(topic: TopicDescription) -> TopicJson {
     json_with_problems(topic, &Problems::new())
+}
+
+/// Returns who has set a setting. `owner` is given for an explicit one.
+pub(crate) fn origin(key: &str, owner: Option<&'static str>) -> &'static str {
+    if duramen_types::label::is_label(key) { "Pub/Sub" } else { owner.unwrap_or("default") }
 }
 
 fn json_with_problems(topic: TopicDescription, problems: &Problems) -> TopicJson {

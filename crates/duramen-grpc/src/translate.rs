@@ -10,7 +10,7 @@ use duramen_proto::v1;
 use duramen_record::ProducerStamp;
 use duramen_types::{
     FeatureLevel, MetadataIndex, NodeId, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp,
-    TopicId,
+    TopicId, label,
 };
 
 use crate::error;
@@ -162,7 +162,20 @@ fn count(count: usize) -> u32 {
     u32::try_from(count).unwrap_or(u32::MAX)
 }
 
+/// Returns the labels that a description shows. They are not explicit, so that no program copies them.
+pub(crate) fn shown_labels(settings: &duramen_metadata::Settings) -> Vec<v1::ConfigEntry> {
+    let entry = |key: &str| {
+        let value = label::without_secret(key, settings.get(key)?).to_owned();
+        Some(v1::ConfigEntry { name: key.to_owned(), value, ..v1::ConfigEntry::default() })
+    };
+    [label::PUBSUB_NAME, label::RETIRED, label::PUSH_ENDPOINT]
+        .into_iter()
+        .filter_map(entry)
+        .collect()
+}
+
 pub(crate) fn topic(topic: TopicDescription) -> v1::Topic {
+    let labels = if topic.config.is_empty() { Vec::new() } else { shown_labels(&topic.labels) };
     let partitions = topic.partitions.into_iter().map(|partition| v1::Partition {
         id: partition.id.get(),
         leader: partition.leader.map_or(0, |(node, _)| node.get()),
@@ -185,7 +198,7 @@ pub(crate) fn topic(topic: TopicDescription) -> v1::Topic {
         id: topic_id_to_wire(topic.id),
         replication_factor: topic.replication_factor,
         partitions: partitions.collect(),
-        config: config.collect(),
+        config: config.chain(labels).collect(),
     }
 }
 

@@ -15,9 +15,11 @@ use crate::labels::{
 use crate::names::{self, Project, TOPICS};
 use crate::{filter, limits, projects, push, time, v1};
 
-/// The fields that a client can change.
-pub(crate) const MUTABLE: [&str; 9] = [
+/// The fields that a client can change. Exports can only be cleared.
+pub(crate) const MUTABLE: [&str; 11] = [
     "ack_deadline_seconds",
+    "bigquery_config",
+    "cloud_storage_config",
     "dead_letter_policy",
     "enable_exactly_once_delivery",
     "expiration_policy",

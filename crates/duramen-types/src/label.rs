@@ -45,6 +45,12 @@ pub fn is_label(key: &str) -> bool {
     key.starts_with(PREFIX)
 }
 
+/// Returns the value of a setting without the query of a push endpoint, which may be a secret.
+#[must_use]
+pub fn without_secret<'a>(key: &str, value: &'a str) -> &'a str {
+    value.split_once('?').filter(|_| key == PUSH_ENDPOINT).map_or(value, |(start, _)| start)
+}
+
 /// Returns the size of the labels among some settings.
 #[must_use]
 pub fn bytes(settings: &BTreeMap<String, String>) -> usize {

@@ -8,6 +8,7 @@ use duramen_command::context::Context;
 use duramen_command::error::CliError;
 use duramen_command::{output, table};
 use duramen_report::{numbers, time};
+use duramen_types::label;
 use serde_json::{Value, json};
 
 use super::QueueArgs;
@@ -40,7 +41,7 @@ pub(super) async fn run(args: &QueueArgs, context: &Context) -> Result<(), CliEr
     summary(&partitions).iter().try_for_each(|line| output::line(line))?;
     output::line("")?;
     let rows = definition.settings.into_iter().map(|entry| {
-        let origin = if entry.explicit { "queue" } else { "default" };
+        let origin = crate::topic::origin(&entry.name, entry.explicit.then_some("queue"));
         vec![entry.name, entry.value, origin.into(), entry.documentation]
     });
     table::print(&["KEY", "VALUE", "SET BY", "VALID VALUES"], rows.collect())
@@ -101,7 +102,9 @@ pub(super) fn topics_text(queue: &QueueDefinition) -> String {
 /// Formats the explicit settings, if there are any.
 pub(super) fn settings_text(queue: &QueueDefinition) -> Option<String> {
     let explicit = queue.settings.iter().filter(|entry| entry.explicit);
-    joined(explicit.map(|entry| format!("{}={}", entry.name, entry.value)))
+    joined(explicit.map(|entry| {
+        format!("{}={}", entry.name, label::without_secret(&entry.name, &entry.value))
+    }))
 }
 
 /// Converts a definition to a JSON object.

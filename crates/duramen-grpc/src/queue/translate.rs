@@ -47,7 +47,8 @@ pub(super) fn queue(mut definition: QueueDefinition) -> v1::Queue {
             documentation: setting.expected.to_owned(),
         }
     });
-    v1::Queue { settings: settings.into(), ..listed_queue(definition) }
+    let labels = crate::translate::shown_labels(&definition.settings);
+    v1::Queue { settings: settings.into_iter().chain(labels).collect(), ..listed_queue(definition) }
 }
 
 /// Converts a queue with only its explicit settings.
