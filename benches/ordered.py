@@ -6,6 +6,7 @@ usage: python benches/ordered.py PROGRAM    (needs boto3 and google-cloud-pubsub
 
 import json
 import os
+import queue
 import statistics
 import subprocess
 import sys
@@ -44,6 +45,17 @@ def pull(client: pubsub_v1.SubscriberClient, subscription: str) -> None:
 
 
 def stream(client: pubsub_v1.SubscriberClient, subscription: str) -> None:
+    requests: queue.Queue[dict[str, object] | None] = queue.Queue()
+    requests.put({"subscription": subscription, "stream_ack_deadline_seconds": 60, "max_outstanding_messages": 100})
+    left = COUNT
+    for response in client.transport.streaming_pull(map(pubsub_v1.types.StreamingPullRequest, iter(requests.get, None)), timeout=60):
+        requests.put({"ack_ids": [it.ack_id for it in response.received_messages]})
+        left -= len(response.received_messages)
+        if not left:
+            requests.put(None)
+
+
+def callback(client: pubsub_v1.SubscriberClient, subscription: str) -> None:
     handled = threading.Semaphore(0)
 
     def handle(message: pubsub_v1.subscriber.message.Message) -> None:
@@ -68,7 +80,7 @@ def pubsub(consume: Callable[[pubsub_v1.SubscriberClient, str], None], name: str
 
 
 def main() -> None:
-    rows: dict[str, Callable[[str, bool], float]] = {"sqs": sqs, "pubsub-pull": partial(pubsub, pull), "pubsub-stream": partial(pubsub, stream)}
+    rows: dict[str, Callable[[str, bool], float]] = {"sqs": sqs, **{f"pubsub-{it.__name__}": partial(pubsub, it) for it in (pull, stream, callback)}}
     with subprocess.Popen([sys.argv[1], *"dev --nodes 3 --port 0 --json".split()], stdout=subprocess.PIPE) as cluster:
         try:
             for event in map(json.loads, cluster.stdout or []):
@@ -80,7 +92,7 @@ def main() -> None:
             for row, measure in rows.items():
                 pairs = [[measure(f"{row}-{pair}-{it}", it) for it in (False, True)] for pair in range(PAIRS)]
                 plain, ordered = (statistics.median(it) for it in zip(*pairs, strict=True))
-                print(f"{row:14} {plain:6.2f} s without a key, {ordered:6.2f} s with one: {ordered / plain:.1f} times", flush=True)
+                print(f"{row:16} {plain:6.2f} s without a key, {ordered:6.2f} s with one: {ordered / plain:.1f} times", flush=True)
         finally:
             cluster.terminate()
 

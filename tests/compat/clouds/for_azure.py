@@ -61,6 +61,8 @@ def with_account(test):
     async def call_async(self):
         await test(self, **account())
 
+    if len(inspect.signature(test).parameters) == 1:
+        return test
     return call_async if inspect.iscoroutinefunction(test) else call
 
 
