@@ -205,14 +205,7 @@ impl Queue {
             }
             Call::Skip(to) => self.skip(round, to)?,
             Call::Survey => {
-                let most = if self.policy.ttl_ms.is_some() {
-                    limits::SURVEYED_EXPIRING_MESSAGES
-                } else {
-                    limits::SURVEYED_MESSAGES
-                };
-                self.examine(round, |queue, _| {
-                    queue.index.ready.len() + queue.index.keys.blocked < most
-                })?;
+                self.survey(round)?;
                 return self.answer(round, ticket, Call::Describe);
             }
             Call::Describe => {
@@ -234,6 +227,17 @@ impl Queue {
             }
             Call::Carry(carry) => Reply::Carried(self.carry(round, carry)?),
         }))
+    }
+
+    /// Examines the start of the backlog, so that a summary counts it exactly.
+    fn survey(&mut self, round: &mut Round<'_>) -> Result<(), CallError> {
+        let most = if self.policy.ttl_ms.is_some() {
+            limits::SURVEYED_EXPIRING_MESSAGES
+        } else {
+            limits::SURVEYED_MESSAGES
+        };
+        self.examine(round, |queue, _| queue.index.ready.len() + queue.index.keys.blocked < most)?;
+        Ok(())
     }
 
     /// Does the work that is due. Returns the time of the next work.
