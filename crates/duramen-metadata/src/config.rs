@@ -17,7 +17,7 @@ use compaction::{canonical_policy, canonical_ratio, has_policy};
 pub use inert::{INERT_KEYS, InertKey, InertValues};
 pub use timestamps::TimestampConfig;
 use timestamps::{CREATE_TIME, LOG_APPEND_TIME};
-use value::{parse_bytes, parse_millis};
+use value::parse_millis;
 
 /// The explicit settings of a topic: keys and values in their stored form.
 pub type Settings = BTreeMap<String, String>;
@@ -275,7 +275,7 @@ impl ConfigKey {
             Self::MaxMessageBytes
             | Self::RetentionBytes
             | Self::RetentionHoldBytes
-            | Self::SegmentBytes => parse_bytes(value),
+            | Self::SegmentBytes => duramen_types::parse_size(value).ok(),
         };
         let range = match self {
             Self::MaxMessageBytes => 0..=SEGMENT_BYTES_MAX,

@@ -41,6 +41,7 @@ mod records;
 mod report;
 mod round;
 mod sender;
+pub mod spelling;
 #[cfg(test)]
 mod tests;
 

@@ -282,7 +282,10 @@ fn duration(text: &str) -> Option<Duration> {
     if text.bytes().filter(u8::is_ascii_digit).count() > 14 {
         return None;
     }
-    text.parse().map(Duration::from_millis).or_else(|_| duramen_types::parse_duration(text)).ok()
+    text.parse()
+        .map(Duration::from_millis)
+        .or_else(|_| duramen_types::parse_stored_duration(text))
+        .ok()
 }
 
 fn millis(text: &str, range: RangeInclusive<i64>) -> Option<i64> {
@@ -294,7 +297,7 @@ fn limit(text: &str, off: &str, millis_max: i64) -> Option<Option<i64>> {
     if text == off { Some(None) } else { millis(text, SECOND_MS..=millis_max).map(Some) }
 }
 
-fn start(text: &str) -> Option<Start> {
+pub(crate) fn start(text: &str) -> Option<Start> {
     match text {
         "earliest" => Some(Start::Earliest),
         "latest" => Some(Start::Latest),

@@ -8,4 +8,5 @@ pub mod escape;
 pub mod numbers;
 pub mod objects;
 pub mod shell;
-pub mod time;
+
+pub use duramen_types::time;

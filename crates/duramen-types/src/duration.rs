@@ -7,12 +7,73 @@ use humantime::DurationError;
 /// The longest duration. Adding it to an `Instant` cannot overflow.
 const LONGEST: Duration = Duration::from_millis(u64::MAX);
 
-/// Parses numbers with units, and returns their sum.
+/// Parses a duration as people write it: `1h 30m`, `7D`, `2 Hours and 5 Minutes`, `PT90S` or `01:30:00`.
+///
+/// # Errors
+/// A sentence that says what is expected.
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
+    parse_stored_duration(text).or_else(|error| {
+        if let [first, second] = text.trim().split(':').collect::<Vec<_>>()[..] {
+            return Err(format!(
+                "it can mean {first}h {second}m or {first}m {second}s: write one of these"
+            ));
+        }
+        parse_stored_duration(&respell(text)).map_err(|_| error.to_string())
+    })
+}
+
+fn respell(text: &str) -> String {
+    let text = text.trim().to_lowercase();
+    if let [hours, minutes, seconds] = text.split(':').collect::<Vec<_>>()[..] {
+        return format!("{hours}h {minutes}m {seconds}s");
+    }
+    match text.strip_prefix('p').map(|iso| iso.split_once('t').unwrap_or((iso, ""))) {
+        Some((days, clock)) => format!("{}{clock}", days.replace('m', "M")),
+        // Beside years or days, a capital M can be either months or minutes.
+        None if text.contains(['y', 'd'])
+            && text.split(|it: char| !it.is_alphabetic()).any(|it| it == "m")
+            && !text.contains('h') =>
+        {
+            String::new()
+        }
+        None => text.replace(", ", " ").replace(" and ", " "),
+    }
+}
+
+/// Says how a duration was understood, if its spelling is unusual or misleading.
+#[must_use]
+pub fn explain_duration(text: &str) -> Option<String> {
+    let words = describe_duration(parse_duration(text).ok()?);
+    match parse_stored_duration(text) {
+        Ok(_) if text.contains('M') => {
+            Some(format!("{text:?} is {words}: M means months, and m minutes"))
+        }
+        Ok(_) => None,
+        Err(_) => Some(format!("{text:?} is {words}")),
+    }
+}
+
+/// Returns a duration in words, with at most one decimal: `3.6 seconds`.
+#[must_use]
+pub fn describe_duration(duration: Duration) -> String {
+    let millis = duration.as_millis();
+    let units = [("day", 86_400_000), ("hour", 3_600_000), ("minute", 60_000), ("second", 1_000)];
+    let (name, size) =
+        units.into_iter().find(|(_, size)| millis >= *size).unwrap_or(("millisecond", 1));
+    match (millis * 10 + size / 2) / size {
+        10 => format!("1 {name}"),
+        tenths if tenths % 10 == 0 => format!("{} {name}s", tenths / 10),
+        tenths => format!("{}.{} {name}s", tenths / 10, tenths % 10),
+    }
+}
+
+/// Parses numbers with units, and returns their sum. Settings are stored in this spelling, which every
+/// version reads.
 ///
 /// # Errors
 /// If the text is invalid, or if the milliseconds do not fit 64 bits.
 #[expect(clippy::disallowed_methods, reason = "this is the safe wrapper")]
-pub fn parse_duration(text: &str) -> Result<Duration, DurationError> {
+pub fn parse_stored_duration(text: &str) -> Result<Duration, DurationError> {
     // `humantime` panics if several parts add up to exactly 2^64 seconds. One part cannot.
     let (mut rest, mut sum) = (text, Duration::ZERO);
     while !rest.is_empty() {
@@ -46,5 +107,28 @@ mod tests {
         ] {
             assert_eq!(millis(text), None, "{text}");
         }
+    }
+
+    #[test]
+    fn usual_spellings_are_accepted_and_explained() {
+        for (text, words) in [
+            ("1H", "1 hour"),
+            ("7D", "7 days"),
+            ("1H30M", "1.5 hours"),
+            ("PT3.6S", "3.6 seconds"),
+            ("P1DT12H", "1.5 days"),
+            ("P1M", "30.4 days"),
+            ("00:02:30", "2.5 minutes"),
+            ("2 Hours and 30 Minutes", "2.5 hours"),
+        ] {
+            assert_eq!(explain_duration(text), Some(format!("{text:?} is {words}")));
+        }
+        assert_eq!(explain_duration("10m"), None);
+        assert_eq!(
+            explain_duration("10M").unwrap(),
+            r#""10M" is 304.4 days: M means months, and m minutes"#
+        );
+        assert!(parse_duration("1:30").unwrap_err().contains("1h 30m or 1m 30s"));
+        assert!(["1,5h", "1Y6M", "P"].iter().all(|it| parse_duration(it).is_err()));
     }
 }

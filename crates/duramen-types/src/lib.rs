@@ -13,10 +13,14 @@ mod level;
 mod name_kind;
 mod number;
 pub mod reset;
+#[cfg(feature = "durations")]
+mod size;
+#[cfg(feature = "durations")]
+pub mod time;
 mod timestamp;
 
 #[cfg(feature = "durations")]
-pub use duration::parse_duration;
+pub use duration::{describe_duration, explain_duration, parse_duration, parse_stored_duration};
 pub use error_kind::ErrorKind;
 pub use id::{ClusterId, TopicId, TopicPartition};
 pub use level::FeatureLevel;
@@ -25,4 +29,6 @@ pub use number::{
     LedgerEntry, LedgerId, LogIndex, MetadataIndex, NodeId, Offset, PartitionId, ProducerEpoch,
     ProducerId, QueueId, ReplicaId, Sequence, Term,
 };
+#[cfg(feature = "durations")]
+pub use size::parse_size;
 pub use timestamp::Timestamp;
