@@ -14,9 +14,9 @@ use duramen_command::connect::ClientArgs;
 use duramen_command::context::Context;
 use duramen_command::error::CliError;
 use duramen_command::limits::OUTPUT_BYTES;
-use duramen_command::output;
 use duramen_command::render::{RenderArgs, Renderer, Shown};
 use duramen_command::signals::Signals;
+use duramen_command::{output, values};
 use duramen_report::time::TimeSpec;
 
 const EXAMPLES: &str = "\
@@ -55,7 +55,7 @@ pub struct ConsumeArgs {
     #[arg(conflicts_with_all = ["since", "last"])]
     offset: Option<Position>,
     /// Read only records with this timestamp or a later one
-    #[arg(long, value_name = "TIME", value_parser = TimeSpec::parse, conflicts_with = "last")]
+    #[arg(long, value_name = "TIME", value_parser = values::time, conflicts_with = "last")]
     since: Option<TimeSpec>,
     /// Start this many records before the end of each partition
     #[arg(long, value_name = "N")]

@@ -8,8 +8,8 @@ use clap::{ArgGroup, Args};
 use duramen_command::context::Context;
 use duramen_command::error::CliError;
 use duramen_command::http_client::HttpArgs;
-use duramen_command::output;
 use duramen_command::table;
+use duramen_command::{output, values};
 use duramen_report::objects::{ErrorJson, ExplanationJson};
 use duramen_report::time::TimeSpec;
 use http::Method;
@@ -40,7 +40,7 @@ pub struct ExplainArgs {
     #[arg(long, short, group = "record")]
     offset: Option<u64>,
     /// Explain the first record with this timestamp or a later one
-    #[arg(long, group = "record", value_parser = TimeSpec::parse)]
+    #[arg(long, group = "record", value_parser = values::time)]
     time: Option<TimeSpec>,
     /// Look only in this partition
     #[arg(long, short)]

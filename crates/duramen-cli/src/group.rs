@@ -17,6 +17,7 @@ use duramen_command::connect::ClientArgs;
 use duramen_command::context::Context;
 use duramen_command::error::CliError;
 use duramen_command::partitions::topic_text;
+use duramen_command::values;
 use duramen_report::numbers::count;
 use duramen_report::objects::PlaceJson;
 use duramen_report::time::TimeSpec;
@@ -167,7 +168,7 @@ pub struct ResetArgs {
     #[arg(long, group = "target")]
     to_latest: bool,
     /// Reset to the first record with this timestamp or a later one
-    #[arg(long, value_name = "TIME", group = "target", value_parser = TimeSpec::parse)]
+    #[arg(long, value_name = "TIME", group = "target", value_parser = values::time)]
     to_time: Option<TimeSpec>,
     /// Move forward by this number of records, or back if negative
     #[arg(long, value_name = "N", group = "target", allow_negative_numbers = true)]

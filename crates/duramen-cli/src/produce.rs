@@ -1,8 +1,12 @@
 //! `duramen produce`: writes records from a file or stdin to a topic.
 
+mod field;
+mod json_values;
 mod lines;
 mod parse;
 mod saved;
+mod source;
+mod table;
 
 use std::io::IsTerminal;
 use std::path::PathBuf;
@@ -18,32 +22,35 @@ use duramen_command::connect::ClientArgs;
 use duramen_command::context::Context;
 use duramen_command::error::CliError;
 use duramen_command::limits::{DELIVERIES, RECORD_BYTES_MAX};
-use duramen_command::output;
 use duramen_command::signals::Signals;
-use duramen_report::{numbers, time};
+use duramen_command::{output, values};
+use duramen_report::numbers;
+use duramen_types::time::TimeSpec;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
-use tokio::io::AsyncRead;
 use tokio::sync::mpsc;
 
+use self::source::{Layout, Source};
 use crate::limits;
 use crate::topic::parse_pair;
 use lines::Lines;
 #[cfg(feature = "fuzz")]
 pub(crate) use parse::fuzz as fuzz_line;
-use parse::{LineFormat, LineParser};
+use parse::{LineFormat, LineParser, Returns};
 
 const EXAMPLES: &str = "\
 Examples:
   duramen produce quakes --file quakes.ndjson --key-field id --timestamp-field time
+  duramen produce orders --file orders.csv.gz --format csv --key-field id
   seq 1000 | duramen produce numbers
   printf 'k1:v1\\nk2:v2\\n' | duramen produce pairs --key-separator :
   echo | duramen produce users -k anna -Z                  a null value
   echo hello | duramen produce emails --delay 10m --ttl 1h
   duramen produce quakes --file records.ndjson --format records
 
-The value of a record is the whole unchanged line, even with --format json. Only --format records
-differs: it restores the output of `consume --json`. Lines are sent as soon as they are read. The
+The value of a record is the whole line. An element of a JSON array loses its white space, a row of
+CSV becomes a JSON object, and --format records restores the output of `consume --json`.
+Files with gzip, zstd, UTF-16 or a byte-order mark are decoded, except with --raw. Lines are sent as soon as they are read. The
 command exits when all records are acknowledged, that is, on a majority of disks.";
 
 /// Options of `duramen produce`.
@@ -55,13 +62,19 @@ pub struct ProduceArgs {
     /// File to read; default, or "-": stdin
     #[arg(long, short)]
     file: Option<PathBuf>,
-    /// Format of the lines; default: json with --key-field or --timestamp-field, otherwise lines
+    /// Format of the input; default: lines, but with --key-field or --timestamp-field, JSON or CSV
     #[arg(long, value_enum)]
     format: Option<LineFormat>,
-    /// JSON field to use as the key: a name, or a pointer such as /user/id
+    /// Character between the columns of CSV; default: the one of , ; | and \t that the header has
+    #[arg(long, value_name = "CHARACTER", value_parser = parse_separator)]
+    separator: Option<u8>,
+    /// Keep all bytes but the line feeds: decode nothing, and keep carriage returns
+    #[arg(long)]
+    raw: bool,
+    /// Field or column to use as the key: a name, or a pointer such as /user/id
     #[arg(long, value_name = "FIELD")]
     key_field: Option<String>,
-    /// JSON field to use as the timestamp: milliseconds since 1970, or RFC 3339
+    /// Field or column to use as the timestamp: a date, or a number since 1970
     #[arg(long, value_name = "FIELD")]
     timestamp_field: Option<String>,
     /// Use the text before this separator as the key; only for lines that are not JSON
@@ -78,13 +91,13 @@ pub struct ProduceArgs {
     #[arg(long, short = 'H', value_name = "NAME=VALUE", value_parser = parse_pair)]
     header: Vec<(String, String)>,
     /// Queues deliver each record this long after it is stored, such as 10m
-    #[arg(long, value_name = "DURATION", value_parser = duramen_types::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = values::duration)]
     delay: Option<Duration>,
-    /// Queues deliver the records at this time: RFC 3339, a date, or milliseconds since 1970
+    /// Queues deliver the records at this time: a date, a number since 1970, or "in 2h"
     #[arg(long, value_name = "TIME", value_parser = parse_due, conflicts_with = "delay")]
-    deliver_at: Option<Timestamp>,
+    deliver_at: Option<TimeSpec>,
     /// Queues do not deliver a record later than this long after it is stored
-    #[arg(long, value_name = "DURATION", value_parser = duramen_types::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = values::duration)]
     ttl: Option<Duration>,
     /// Partition to write to; default: by key, or any partition without a key
     #[arg(long, short)]
@@ -93,14 +106,27 @@ pub struct ProduceArgs {
     #[arg(long, short = 'z', value_enum, default_value_t)]
     compression: Codec,
     /// Maximum time for delivering a record, including retries; it restarts after a quota's pause
-    #[arg(long, value_parser = duramen_types::parse_duration, default_value = "2m")]
+    #[arg(long, value_parser = values::duration, default_value = "2m")]
     delivery_timeout: Duration,
     #[command(flatten)]
     client: ClientArgs,
 }
 
-fn parse_due(text: &str) -> Result<Timestamp, &'static str> {
-    time::parse_instant(text).ok_or("must be a time such as 2030-02-01T12:00:00Z; or use --delay")
+fn parse_due(text: &str) -> Result<TimeSpec, String> {
+    match values::time(text)? {
+        TimeSpec::Ago(_) => {
+            Err("must be a time such as 2030-02-01T12:00:00Z; or use --delay".to_owned())
+        }
+        time => Ok(time),
+    }
+}
+
+fn parse_separator(text: &str) -> Result<u8, &'static str> {
+    match text.as_bytes() {
+        b"\\t" => Ok(b'\t'),
+        [only] => Ok(*only),
+        _ => Err("must be one ASCII character, or \\t"),
+    }
 }
 
 /// The summary of the command.
@@ -124,7 +150,7 @@ struct Summary {
 
 /// Runs the command.
 pub(crate) async fn run(args: ProduceArgs, context: Context) -> Result<(), CliError> {
-    let parser = args.parser()?;
+    let parser = args.parser(context.now())?;
     let (input, bar) = args.open().await?;
     let client = args.client.connect(&context).await?;
     let options = ProducerOptions {
@@ -142,6 +168,7 @@ pub(crate) async fn run(args: ProduceArgs, context: Context) -> Result<(), CliEr
     let (mut signals, mut stop) = (Signals::new()?, Signals::new()?);
     let mut acknowledged = 0;
     let growth = if args.format == Some(LineFormat::Records) { limits::JSON_GROWTH } else { 1 };
+    let input = Source::start(&context.env.tasks, pump.bar.wrap_read(input), args.layout());
     let lines = Lines::new(input, growth * RECORD_BYTES_MAX);
     let feeding = Box::pin(pump.feed(lines, deliveries, &mut signals));
     let (fed, refused) = tokio::select! {
@@ -168,7 +195,7 @@ pub(crate) async fn run(args: ProduceArgs, context: Context) -> Result<(), CliEr
 }
 
 impl ProduceArgs {
-    fn parser(&self) -> Result<LineParser, CliError> {
+    fn parser(&self, now: Timestamp) -> Result<LineParser, CliError> {
         let has_fields = self.key_field.is_some() || self.timestamp_field.is_some();
         let format = match self.format {
             Some(LineFormat::Lines | LineFormat::Records) if has_fields => {
@@ -176,13 +203,21 @@ impl ProduceArgs {
                     "--key-field and --timestamp-field need --format json".into(),
                 ));
             }
-            Some(LineFormat::Json | LineFormat::Records) if self.key_separator.is_some() => {
+            Some(format) if format != LineFormat::Lines && self.key_separator.is_some() => {
                 return Err(CliError::Usage("--key-separator needs --format lines".into()));
+            }
+            Some(LineFormat::Csv | LineFormat::Array) if self.raw => {
+                return Err(CliError::Usage(
+                    "--raw needs a format with one record in each line".into(),
+                ));
             }
             Some(format) => format,
             None if has_fields => LineFormat::Json,
             None => LineFormat::Lines,
         };
+        if self.separator.is_some() && format != LineFormat::Csv {
+            return Err(CliError::Usage("--separator needs --format csv".into()));
+        }
         if self.empty_as_null && format != LineFormat::Lines {
             return Err(CliError::Usage("--empty-as-null needs --format lines".into()));
         }
@@ -199,34 +234,69 @@ impl ProduceArgs {
             empty_as_null: self.empty_as_null,
             key_field: self.key_field.clone(),
             timestamp_field: self.timestamp_field.clone(),
-            key_separator: self.key_separator.clone(),
-            headers: headers.chain(self.queue_headers()?).collect(),
+            key_separator: self
+                .key_separator
+                .clone()
+                .map(|it| if it == "\\t" && !self.raw { "\t".to_owned() } else { it }),
+            returns: match self.layout() {
+                Layout::Raw => Returns::Kept,
+                Layout::Plain => Returns::Reported,
+                _ => Returns::Removed,
+            },
+            explained: Vec::new(),
+            headers: headers.chain(self.queue_headers(now)?).collect(),
             partition: self.partition.map(PartitionId::new),
         })
     }
 
+    fn layout(&self) -> Layout {
+        let mut fields = self.key_field.iter().chain(&self.timestamp_field).peekable();
+        let has_fields = fields.peek().is_some();
+        // A pointer such as /0 reads lines that are arrays.
+        let needs_objects = fields.any(|it| {
+            !it.strip_prefix('/')
+                .is_some_and(|it| it.starts_with(|first: char| first.is_ascii_digit()))
+        });
+        match self.format {
+            _ if self.raw => Layout::Raw,
+            Some(LineFormat::Csv) => Layout::Table(self.separator),
+            Some(LineFormat::Array) => Layout::Values,
+            Some(LineFormat::Json) => Layout::Json { needs_objects },
+            Some(LineFormat::Records) => Layout::Json { needs_objects: true },
+            None if has_fields => Layout::JsonOrTable { needs_objects },
+            None if self.key.is_none() && self.key_separator.is_none() && !self.empty_as_null => {
+                Layout::Plain
+            }
+            Some(LineFormat::Lines) | None => Layout::Lines,
+        }
+    }
+
     /// Returns the headers for `--delay`, `--deliver-at` and `--ttl`.
-    fn queue_headers(&self) -> Result<Vec<RecordHeader>, CliError> {
+    fn queue_headers(&self, now: Timestamp) -> Result<Vec<RecordHeader>, CliError> {
         if self.ttl.is_some_and(|ttl| ttl <= self.delay.unwrap_or_default()) {
             return Err(CliError::Usage("--ttl must be positive and longer than --delay".into()));
         }
         let record = self.delay.into_iter().fold(ProducerRecord::default(), ProducerRecord::delay);
-        let record = self.deliver_at.into_iter().fold(record, ProducerRecord::deliver_at);
+        let record = self
+            .deliver_at
+            .map(|it| it.resolve(now))
+            .into_iter()
+            .fold(record, ProducerRecord::deliver_at);
         Ok(self.ttl.into_iter().fold(record, ProducerRecord::ttl).headers)
     }
 
     /// Opens the input and a progress bar, which is hidden unless the output is interactive.
-    async fn open(&self) -> Result<(Box<dyn AsyncRead + Send + Unpin>, ProgressBar), CliError> {
+    async fn open(&self) -> Result<(Box<dyn std::io::Read + Send>, ProgressBar), CliError> {
         let is_watched = std::io::stderr().is_terminal();
         let Some(path) = self.file.as_ref().filter(|path| path.as_os_str() != "-") else {
             let is_typed = std::io::stdin().is_terminal();
             let bar = if is_watched && !is_typed { bar(None) } else { ProgressBar::hidden() };
-            return Ok((Box::new(tokio::io::stdin()), bar));
+            return Ok((Box::new(std::io::stdin()), bar));
         };
         let file = tokio::fs::File::open(path).await.map_err(CliError::file("open", path))?;
         let length = file.metadata().await.map_err(CliError::file("read", path))?.len();
         let bar = if is_watched { bar(Some(length)) } else { ProgressBar::hidden() };
-        Ok((Box::new(file), bar))
+        Ok((Box::new(file.into_std().await), bar))
     }
 }
 
@@ -254,7 +324,7 @@ impl Pump {
     /// Sends lines until the input ends, a line is invalid, a delivery fails or a signal arrives.
     async fn feed(
         &mut self,
-        mut lines: Lines<Box<dyn AsyncRead + Send + Unpin>>,
+        mut lines: Lines<Source>,
         deliveries: mpsc::Sender<Delivery>,
         signals: &mut Signals,
     ) -> Result<(), CliError> {
@@ -275,7 +345,11 @@ impl Pump {
                 Ok(Some(record)) => record,
                 Ok(None) => continue,
                 Err(error) => {
-                    break Err(CliError::Failed(format!("line {}: {error}", lines.number())));
+                    break Err(CliError::Failed(format!(
+                        "{} {}: {error}",
+                        lines.input().unit(),
+                        lines.number()
+                    )));
                 }
             };
             self.read += 1;
@@ -297,7 +371,6 @@ impl Pump {
 
     fn show(&self) {
         if self.read.is_multiple_of(1_000) && !self.bar.is_hidden() {
-            self.bar.set_position(self.bytes + self.read);
             self.bar.set_message(numbers::grouped(self.read));
         }
     }
@@ -345,14 +418,14 @@ impl Summary {
     }
 
     fn text(&self) -> String {
-        let count = numbers::grouped(self.acknowledged);
+        let count = numbers::count(self.acknowledged, "record");
         let rate = numbers::grouped_rate(self.records_per_s);
         let failed = match self.failed {
             0 => String::new(),
             failed => format!(", {} failed or with an unknown outcome", numbers::grouped(failed)),
         };
         format!(
-            "{count} records acknowledged{failed} in {:.2} s ({rate} records/s, {:.1} MB/s)",
+            "{count} acknowledged{failed} in {:.2} s ({rate} records/s, {:.1} MB/s)",
             self.seconds, self.mb_per_s
         )
     }

@@ -75,10 +75,10 @@ pub struct OwnerArgs {
 #[group(required = true, multiple = true)]
 pub struct RateArgs {
     /// Produced bytes per second
-    #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "BYTES", value_parser = parse_rate)]
     produce_bytes: Option<u64>,
     /// Fetched bytes per second
-    #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "BYTES", value_parser = parse_rate)]
     fetch_bytes: Option<u64>,
     /// Requests per second
     #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1..))]
@@ -128,4 +128,10 @@ fn print(quotas: &[Quota], context: &Context) -> Result<(), CliError> {
         owner.into_iter().chain(rates).collect()
     });
     table::print(&["USER", "CLIENT-ID", "PRODUCE-BYTES", "FETCH-BYTES", "REQUESTS"], rows.collect())
+}
+
+fn parse_rate(text: &str) -> Result<u64, &'static str> {
+    Some(duramen_types::parse_size(text.trim_end_matches("/s"))?)
+        .filter(|it| *it > 0)
+        .ok_or("must be positive")
 }

@@ -3,6 +3,7 @@
 mod delete;
 mod moves;
 mod partitions;
+mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -166,6 +167,7 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), CliError> {
     let admin = args.client.connect(context).await?.admin();
     let mut topic =
         NewTopic::new(&args.name).partitions(args.partitions).replication_factor(args.replicas);
+    settings::echo(&args.config);
     for (key, value) in args.config {
         topic = topic.config(key, value);
     }
@@ -218,6 +220,8 @@ async fn describe(args: &NameArgs, context: &Context) -> Result<(), CliError> {
 
 async fn alter(args: AlterArgs, context: &Context) -> Result<(), CliError> {
     let admin = args.client.connect(context).await?.admin();
+    settings::echo(&args.config);
+    Box::pin(settings::confirm_retention(&admin, &args, context.now())).await?;
     let set: BTreeMap<String, String> = args.config.into_iter().collect();
     let default = args.reset.iter().any(|key| key == "cleanup.policy").then_some("delete");
     if let Some(policy) = set.get("cleanup.policy").map(String::as_str).or(default) {

@@ -134,7 +134,7 @@ fn history(dir: &Path, subject: &Subject) -> PathBuf {
 }
 
 fn read(path: &Path) -> Result<String, CliError> {
-    std::fs::read_to_string(path).map_err(CliError::file("read", path))
+    crate::input::file_text(path).map_err(CliError::file("read", path))
 }
 
 fn read_optional(path: &Path) -> Result<Option<String>, CliError> {

@@ -9,6 +9,7 @@ use crate::confirm::{ConfirmArgs, confirm};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::limits::DEFAULT_SERVER;
+use crate::values;
 
 /// Options of all commands that connect to a cluster.
 #[derive(Clone, Debug, Args)]
@@ -19,7 +20,7 @@ pub struct ClientArgs {
     #[arg(default_value = DEFAULT_SERVER)]
     pub servers: Vec<String>,
     /// Timeout for calls, including retries
-    #[arg(long, value_parser = duramen_types::parse_duration, default_value = "30s")]
+    #[arg(long, value_parser = values::duration, default_value = "30s")]
     pub timeout: Duration,
 }
 

@@ -1,7 +1,7 @@
 //! Fuzz targets for profiles, times and templates.
 
 use duramen_env::fuzz::{Decoder, MemoryLimit, Verdict};
-use duramen_report::time::{TimeSpec, parse_instant, show};
+use duramen_report::time::{Reading, TimeSpec, show};
 
 use crate::profiles::Profiles;
 use crate::render::Template;
@@ -26,6 +26,20 @@ pub const DECODERS: &[Decoder] = &[
         name: "shown-time",
         run: shown_time,
         seeds: || vec![1_517_363_399_650_i64.to_le_bytes().to_vec()],
+        seal: None,
+        memory: MemoryLimit::FIELDS,
+    },
+    Decoder {
+        name: "user-file",
+        run: |bytes| verdict(crate::input::text(bytes, 4_096).is_ok()),
+        seeds: || vec![b"\xff\xfea\0\x3d\xd8\0\xde".to_vec(), b"\xef\xbb\xbfa".to_vec()],
+        seal: None,
+        memory: MemoryLimit::MESSAGES,
+    },
+    Decoder {
+        name: "size",
+        run: |bytes| text(bytes, |text| duramen_types::parse_size(text).is_ok()),
+        seeds: || vec![b"1.5 GiB".to_vec()],
         seal: None,
         memory: MemoryLimit::FIELDS,
     },
@@ -55,7 +69,9 @@ pub fn text(bytes: &[u8], read: fn(&str) -> bool) -> Verdict {
 fn shown_time(bytes: &[u8]) -> Verdict {
     let Some(bytes) = bytes.first_chunk() else { return Verdict::Refused };
     let time = duramen_client::Timestamp::from_millis(i64::from_le_bytes(*bytes));
-    if parse_instant(&show(time)) == Some(time) {
+    if show(time).parse() == Ok(time.as_millis())
+        || Reading::parse(&show(time)).is_ok_and(|it| it.at == time)
+    {
         Verdict::Accepted
     } else {
         Verdict::Broken("a formatted time is parsed as a different one")

@@ -62,3 +62,9 @@ pub const HTTP_ANSWER_BYTES: usize = 32 << 20;
 
 /// The wait before a request that a schema registry has throttled is sent again.
 pub const THROTTLED_PAUSE: Duration = Duration::from_secs(1);
+
+/// Bytes that are read from a file at once, and searched for its format.
+pub const INPUT_BYTES: usize = 64 << 10;
+
+/// Size of a file of settings or offsets after decompression: 100,000 offsets with their largest metadata.
+pub const TEXT_FILE_BYTES: usize = 512 << 20;

@@ -94,7 +94,7 @@ impl Profiles {
         let found = path().and_then(|path| Some((path.metadata().ok()?, path)));
         let Some((metadata, path)) = found else { return Ok(Self::default()) };
         let read = if metadata.permissions().mode() & 0o077 == 0 {
-            std::fs::read_to_string(&path).and_then(|text| Self::parse(&text))
+            crate::input::file_text(&path).and_then(|text| Self::parse(&text))
         } else {
             Err(io::Error::other("other users have access to it; use chmod 600"))
         };

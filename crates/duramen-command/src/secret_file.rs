@@ -26,10 +26,7 @@ pub fn read(path: &Path) -> Result<String, CliError> {
 }
 
 fn text(source: impl Read) -> io::Result<String> {
-    let text = io::read_to_string(source.take(SECRET_FILE_BYTES_MAX as u64 + 1))?;
-    if text.len() > SECRET_FILE_BYTES_MAX {
-        return Err(io::ErrorKind::FileTooLarge.into());
-    }
+    let text = crate::input::text(source, SECRET_FILE_BYTES_MAX)?;
     match text.trim_end_matches(['\r', '\n']) {
         "" => Err(io::Error::other("the file is empty")),
         text => Ok(text.to_owned()),

@@ -22,8 +22,8 @@ use clap::Args;
 use duramen_command::connect::ClientArgs;
 use duramen_command::context::Context;
 use duramen_command::error::CliError;
-use duramen_command::output;
 use duramen_command::signals::Signals;
+use duramen_command::{output, values};
 
 pub(crate) use self::check::verify;
 pub use self::memory::{BackupError, MemoryArchive, SavedRange};
@@ -83,7 +83,7 @@ pub struct SaveOptions {
     #[arg(long)]
     pub last_stable: bool,
     /// How long to wait for an open transaction; default: 75s, or 10s with --last-stable
-    #[arg(long, value_name = "DURATION", value_parser = duramen_types::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = values::duration)]
     pub transaction_wait: Option<Duration>,
 }
 

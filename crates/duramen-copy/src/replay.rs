@@ -14,10 +14,9 @@ use duramen_command::connect::ClientArgs;
 use duramen_command::context::Context;
 use duramen_command::error::CliError;
 use duramen_command::limits::OUTPUT_BYTES;
-use duramen_command::output;
 use duramen_command::render::{RenderArgs, Renderer, Shown};
 use duramen_command::signals::Signals;
-use duramen_report::time::TimeSpec;
+use duramen_command::{output, values};
 
 use pace::Pace;
 use plan::Plan;
@@ -129,12 +128,17 @@ pub(crate) async fn run(args: ReplayArgs, context: Context) -> Result<(), CliErr
 impl ReplayArgs {
     fn times(&self, context: &Context) -> Result<(Option<i64>, Option<i64>), CliError> {
         let now = context.now();
-        let read = |text: &Option<String>| match text.as_deref().map(TimeSpec::parse) {
+        let read = |text: &Option<String>| match text.as_deref().map(values::time) {
             None => Ok(None),
             Some(Ok(spec)) => Ok(Some(spec.resolve(now).as_millis())),
-            Some(Err(error)) => Err(CliError::Usage(error.to_string())),
+            Some(Err(error)) => Err(CliError::Usage(error)),
         };
-        Ok((read(&self.since)?, read(&self.until)?))
+        match (read(&self.since)?, read(&self.until)?) {
+            (Some(since), Some(until)) if since > until => {
+                Err(CliError::Usage("--since is after --until".into()))
+            }
+            times => Ok(times),
+        }
     }
 
     fn selection(&self) -> Selection {

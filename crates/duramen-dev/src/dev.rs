@@ -196,7 +196,7 @@ async fn check_ports(env: &Env, node: &NodePlan) -> Result<(), CliError> {
 /// Reads the plan of faults, if any.
 fn read_faults(args: &DevArgs, env: &Env) -> Result<Option<Faults>, CliError> {
     let Some(path) = &args.faults else { return Ok(None) };
-    let text = std::fs::read_to_string(path).map_err(CliError::file("read", path))?;
+    let text = duramen_command::input::file_text(path).map_err(CliError::file("read", path))?;
     let plan = Plan::parse(&text).and_then(|plan| {
         plan.check_nodes(args.nodes)?;
         Ok(plan)

@@ -11,10 +11,10 @@ use duramen_client::{
 use duramen_command::context::Context;
 use duramen_command::error::{CliError, full_text};
 use duramen_command::limits::OUTPUT_BYTES;
-use duramen_command::output;
 use duramen_command::partitions::compact;
 use duramen_command::render::{Renderer, Shown};
 use duramen_command::signals::Signals;
+use duramen_command::{output, values};
 use duramen_report::shell::duramen;
 use tokio::time::{Instant, MissedTickBehavior};
 
@@ -39,12 +39,12 @@ pub(super) struct GroupArgs {
     /// Session timeout in seconds: the member is removed after this time without a heartbeat;
     /// default: 10
     #[arg(long, value_name = "SECONDS", requires = "group")]
-    #[arg(value_parser = clap::value_parser!(u64).range(1..=1_800))]
-    session: Option<u64>,
+    #[arg(value_parser = parse_session)]
+    session: Option<Duration>,
     /// Exit after this many seconds without a record
     #[arg(long, value_name = "SECONDS", requires = "group")]
-    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
-    idle_exit: Option<u64>,
+    #[arg(value_parser = values::seconds)]
+    idle_exit: Option<Duration>,
     /// Do not report group events on stderr
     #[arg(long, short, requires = "group")]
     quiet: bool,
@@ -80,7 +80,7 @@ pub(super) async fn run(
         ends: Ends::default(),
         follow: args.follow,
         quiet: args.group.quiet,
-        idle_exit: args.group.idle_exit.map(Duration::from_secs),
+        idle_exit: args.group.idle_exit,
         left: args.count.unwrap_or(u64::MAX),
         last: Instant::now(),
         renderer,
@@ -123,8 +123,8 @@ impl ConsumeArgs {
         let mut options = GroupOptions { start, ..GroupOptions::default() };
         options.processing = Processing::Explicit;
         options.instance_id.clone_from(&self.group.instance);
-        if let Some(seconds) = self.group.session {
-            options.session = Duration::from_secs(seconds);
+        if let Some(session) = self.group.session {
+            options.session = session;
         }
         Ok(options)
     }
@@ -315,6 +315,12 @@ fn told(event: &GroupEvent) -> Option<String> {
         // The previous event already described it, or this command caused it.
         _ => return None,
     })
+}
+
+fn parse_session(text: &str) -> Result<Duration, String> {
+    Some(values::seconds(text)?)
+        .filter(|it| (1_000..=1_800_000).contains(&it.as_millis()))
+        .ok_or_else(|| "must be from 1s to 30min".to_owned())
 }
 
 #[cfg(test)]

@@ -1,12 +1,12 @@
 //! Committed offsets in a file, for `duramen group export` and resets.
 
-use std::io::Read as _;
 use std::path::Path;
 
 use duramen_client::ExportedOffset;
 use duramen_command::context::Context;
 use duramen_command::error::CliError;
-use duramen_command::output;
+use duramen_command::limits::TEXT_FILE_BYTES;
+use duramen_command::{input, output};
 use serde::{Deserialize, Serialize};
 
 use super::NameArgs;
@@ -40,12 +40,10 @@ pub(super) async fn export(args: &NameArgs, context: &Context) -> Result<(), Cli
 /// Reads an exported file, or stdin for `-`.
 pub(super) fn read(path: &Path) -> Result<Vec<ExportedOffset>, CliError> {
     let text = if path == Path::new("-") {
-        let mut text = String::new();
-        let read = std::io::stdin().read_to_string(&mut text);
-        read.map_err(|source| CliError::System { action: "read stdin", source })?;
-        text
+        input::text(std::io::stdin(), TEXT_FILE_BYTES)
+            .map_err(|source| CliError::System { action: "read stdin", source })?
     } else {
-        std::fs::read_to_string(path).map_err(CliError::file("read", path))?
+        input::file_text(path).map_err(CliError::file("read", path))?
     };
     parse(&text).map_err(|error| {
         CliError::Failed(format!(

@@ -6,9 +6,9 @@ use duramen_client::{Offset, PartitionId, ReplayJob, ReplayOptions, Start};
 use duramen_command::connect::ClientArgs;
 use duramen_command::context::Context;
 use duramen_command::error::CliError;
-use duramen_command::output;
 use duramen_command::render::{RenderArgs, Renderer, Shown};
 use duramen_command::signals::Signals;
+use duramen_command::{output, values};
 use duramen_report::time::TimeSpec;
 
 /// Options of `duramen group replay`.
@@ -31,10 +31,10 @@ pub struct ReplayArgs {
     #[arg(long, value_name = "N", conflicts_with = "until")]
     to_offset: Option<u64>,
     /// Read only records with this timestamp or a later one
-    #[arg(long, value_name = "TIME", value_parser = TimeSpec::parse)]
+    #[arg(long, value_name = "TIME", value_parser = values::time)]
     since: Option<TimeSpec>,
     /// Read only records with a timestamp before this one
-    #[arg(long, value_name = "TIME", value_parser = TimeSpec::parse)]
+    #[arg(long, value_name = "TIME", value_parser = values::time)]
     until: Option<TimeSpec>,
     /// Maximum number of records per second
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]

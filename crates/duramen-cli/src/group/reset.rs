@@ -90,6 +90,15 @@ async fn reset(
             Err(error) => return Err(error.into()),
         }
     };
+    let missing = plan
+        .skipped
+        .iter()
+        .find(|(_, reason)| matches!((to, reason), (ResetTo::Exported(_), SkipReason::TopicGone)));
+    if let Some((partition, _)) = missing {
+        output::note(&format!(
+            "warning: the file has {partition}, whose topic does not exist: check its spelling"
+        ));
+    }
     if context.json {
         return output::json(&PlanJson::new(&plan, how.dry_run));
     }

@@ -32,6 +32,10 @@ impl<R: AsyncRead + Unpin> Lines<R> {
         Self { input, buffer: BytesMut::new(), searched: 0, limit, number: 0, ended: false }
     }
 
+    pub(crate) const fn input(&self) -> &R {
+        &self.input
+    }
+
     /// The number of the last line, starting at 1.
     pub(crate) const fn number(&self) -> u64 {
         self.number

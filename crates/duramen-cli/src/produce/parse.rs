@@ -2,13 +2,14 @@
 
 use bytes::Bytes;
 use clap::ValueEnum;
-use duramen_client::{PartitionId, ProducerRecord, RecordHeader, Timestamp};
-use duramen_report::time;
-use serde_json::Value;
+use duramen_client::{PartitionId, ProducerRecord, RecordHeader};
+use duramen_command::input::NOT_UTF8;
+use duramen_command::output;
+use duramen_types::time::TimeError;
 
-use super::saved;
+use super::{field, saved};
 
-/// The format of a line.
+/// The format of the input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum LineFormat {
     /// Any text.
@@ -17,6 +18,20 @@ pub(crate) enum LineFormat {
     Json,
     /// A record as `consume --json` prints it; blank lines are skipped.
     Records,
+    /// One JSON array; each element is a record.
+    Array,
+    /// A header and rows; each row becomes a JSON object of texts.
+    #[value(alias = "tsv")]
+    Csv,
+}
+
+/// What happens to a carriage return at the end of a line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Returns {
+    Removed,
+    /// It is kept, with a warning about the first one.
+    Reported,
+    Kept,
 }
 
 /// Why a line cannot be converted to a record.
@@ -26,14 +41,14 @@ pub(crate) enum LineError {
     NotJson(#[from] serde_json::Error),
     #[error("not a record as `consume --json` prints it: {0}")]
     NotRecord(serde_json::Error),
-    #[error("there is no field {field:?}; use null for records without a value")]
-    NoField { field: String },
+    #[error("{NOT_UTF8}")]
+    NotText,
+    #[error("there is no field {field:?}; {advice}")]
+    NoField { field: String, advice: String },
     #[error("field {field:?} cannot be used as a key; it must be a string, number or null")]
     NoKey { field: String },
-    #[error(
-        "field {field:?} is not a time; it must be milliseconds since 1970 or RFC 3339, not {found}"
-    )]
-    NoTime { field: String, found: String },
+    #[error("field {field:?}: {found:.100} {problem}")]
+    NoTime { field: String, found: String, problem: TimeError },
     #[error("there is no {separator:?} between key and value")]
     NoSeparator { separator: String },
 }
@@ -49,17 +64,26 @@ pub(crate) struct LineParser {
     pub(super) key_separator: Option<String>,
     pub(super) headers: Vec<RecordHeader>,
     pub(super) partition: Option<PartitionId>,
+    pub(super) returns: Returns,
+    /// The spellings of timestamps that the user has been told about.
+    pub(super) explained: Vec<Option<&'static str>>,
 }
 
 impl LineParser {
     /// Converts a line to a record. Returns `None` for a line to skip.
-    pub(crate) fn parse(&self, line: Bytes) -> Result<Option<ProducerRecord>, LineError> {
+    pub(crate) fn parse(&mut self, line: Bytes) -> Result<Option<ProducerRecord>, LineError> {
+        let line = self.trim(line);
         let mut record = ProducerRecord {
             partition: self.partition,
             headers: self.headers.clone(),
             ..ProducerRecord::default()
         };
         match self.format {
+            LineFormat::Lines
+                if line.trim_ascii().is_empty() && self.split(line.clone()).is_err() =>
+            {
+                return Ok(None);
+            }
             LineFormat::Lines => {
                 let (key, value) = self.split(line)?;
                 record.key = key;
@@ -71,13 +95,14 @@ impl LineParser {
                 record.partition = self.partition.or(record.partition);
                 record.headers.extend_from_slice(&self.headers);
             }
-            LineFormat::Json => {
-                let json: Value = serde_json::from_slice(&line)?;
+            LineFormat::Json | LineFormat::Array | LineFormat::Csv => {
+                let json =
+                    serde_json::from_str(str::from_utf8(&line).map_err(|_| LineError::NotText)?)?;
                 if let Some(field) = &self.key_field {
-                    record.key = key(&json, field)?;
+                    record.key = field::key(json, field)?;
                 }
                 if let Some(field) = &self.timestamp_field {
-                    record.timestamp = timestamp(&json, field)?;
+                    record.timestamp = field::timestamp(json, field, &mut self.explained)?;
                 }
                 record.value = Some(line);
             }
@@ -86,39 +111,27 @@ impl LineParser {
         Ok(Some(record))
     }
 
+    fn trim(&mut self, line: Bytes) -> Bytes {
+        if self.returns == Returns::Removed {
+            // Joined files have several byte-order marks.
+            let rest = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&line);
+            return line.slice_ref(rest.strip_suffix(b"\r").unwrap_or(rest));
+        }
+        if self.returns == Returns::Reported && line.ends_with(b"\r") {
+            self.returns = Returns::Kept;
+            output::note(
+                "warning: values end with a carriage return; --format lines removes it, and --raw keeps it silently",
+            );
+        }
+        line
+    }
+
     fn split(&self, line: Bytes) -> Result<(Option<Bytes>, Bytes), LineError> {
         let Some(separator) = &self.key_separator else { return Ok((None, line)) };
         let place = memchr::memmem::find(&line, separator.as_bytes())
             .ok_or_else(|| LineError::NoSeparator { separator: separator.clone() })?;
         Ok((Some(line.slice(..place)), line.slice(place + separator.len()..)))
     }
-}
-
-/// Finds a field by its name, or by a JSON pointer (RFC 6901) if it starts with a slash.
-fn find<'a>(json: &'a Value, field: &str) -> Result<&'a Value, LineError> {
-    let found = if field.starts_with('/') { json.pointer(field) } else { json.get(field) };
-    found.ok_or_else(|| LineError::NoField { field: field.to_owned() })
-}
-
-fn key(json: &Value, field: &str) -> Result<Option<Bytes>, LineError> {
-    match find(json, field)? {
-        Value::Null => Ok(None),
-        Value::String(text) => Ok(Some(text.clone().into())),
-        plain @ (Value::Number(_) | Value::Bool(_)) => Ok(Some(plain.to_string().into())),
-        Value::Array(_) | Value::Object(_) => Err(LineError::NoKey { field: field.to_owned() }),
-    }
-}
-
-fn timestamp(json: &Value, field: &str) -> Result<Option<Timestamp>, LineError> {
-    let value = find(json, field)?;
-    let found = match value {
-        Value::Null => return Ok(None),
-        Value::Number(number) => number.as_i64().map(Timestamp::from_millis),
-        Value::String(text) => time::parse_instant(text),
-        _ => None,
-    };
-    let wrong = || LineError::NoTime { field: field.to_owned(), found: value.to_string() };
-    found.map(Some).ok_or_else(wrong)
 }
 
 /// For the fuzzer: whether any parser accepts a line.
@@ -133,6 +146,8 @@ pub(crate) fn fuzz(line: &Bytes) -> bool {
         key_separator: field.map(|_| ":".to_owned()),
         headers: vec![],
         partition: None,
+        returns: Returns::Removed,
+        explained: Vec::new(),
     };
     let fields = [None, Some("id"), Some("/in/k")];
     let parsers = fields
@@ -140,7 +155,7 @@ pub(crate) fn fuzz(line: &Bytes) -> bool {
         .flat_map(|field| [parser(LineFormat::Lines, field), parser(LineFormat::Json, field)])
         .chain([parser(LineFormat::Records, None)]);
     parsers
-        .map(|parser| parser.parse(line.clone()))
+        .map(|mut parser| parser.parse(line.clone()))
         .filter(|parsed| matches!(parsed, Ok(Some(_))))
         .count()
         > 1
@@ -162,16 +177,18 @@ mod tests {
             key_separator: None,
             headers: vec![],
             partition: None,
+            returns: Returns::Removed,
+            explained: Vec::new(),
         }
     }
 
-    fn parsed(parser: &LineParser, line: &str) -> ProducerRecord {
+    fn parsed(parser: &mut LineParser, line: &str) -> ProducerRecord {
         parser.parse(Bytes::from(line.to_owned())).unwrap().unwrap()
     }
 
     #[test]
     fn value_is_the_unchanged_line() {
-        let record = parsed(&json(Some("id"), Some("time")), LINE);
+        let record = parsed(&mut json(Some("id"), Some("time")), LINE);
         assert_eq!(record.value.as_deref(), Some(LINE.as_bytes()));
         assert_eq!(record.key.as_deref(), Some(&b"uw61"[..]));
         assert_eq!(record.timestamp, Some(Timestamp::from_millis(1_517_363_399_650)));
@@ -179,21 +196,21 @@ mod tests {
 
     #[test]
     fn key_can_be_a_number_or_a_nested_field() {
-        assert_eq!(parsed(&json(Some("n"), None), LINE).key.as_deref(), Some(&b"7"[..]));
-        assert_eq!(parsed(&json(Some("/in/k"), None), LINE).key.as_deref(), Some(&b"deep"[..]));
-        assert_eq!(parsed(&json(Some("no"), None), LINE).key, None);
+        assert_eq!(parsed(&mut json(Some("n"), None), LINE).key.as_deref(), Some(&b"7"[..]));
+        assert_eq!(parsed(&mut json(Some("/in/k"), None), LINE).key.as_deref(), Some(&b"deep"[..]));
+        assert_eq!(parsed(&mut json(Some("no"), None), LINE).key, None);
     }
 
     #[test]
     fn timestamp_can_be_a_string() {
-        let record = parsed(&json(None, Some("at")), LINE);
+        let record = parsed(&mut json(None, Some("at")), LINE);
         assert_eq!(record.timestamp, Some(Timestamp::from_millis(1_517_363_399_650)));
-        assert_eq!(parsed(&json(None, Some("no")), LINE).timestamp, None);
+        assert_eq!(parsed(&mut json(None, Some("no")), LINE).timestamp, None);
     }
 
     #[test]
     fn missing_or_invalid_fields_are_errors() {
-        let error = |parser: LineParser, line: &str| {
+        let error = |mut parser: LineParser, line: &str| {
             parser.parse(Bytes::from(line.to_owned())).unwrap_err().to_string()
         };
         assert!(error(json(Some("idd"), None), LINE).contains("no field \"idd\""));
@@ -210,9 +227,9 @@ mod tests {
     #[test]
     fn plain_line_is_a_value_with_an_optional_key() {
         let mut parser = LineParser { format: LineFormat::Lines, ..json(None, None) };
-        assert_eq!(parsed(&parser, "").value.as_deref(), Some(&b""[..]));
+        assert_eq!(parsed(&mut parser, "").value.as_deref(), Some(&b""[..]));
         parser.key_separator = Some("::".into());
-        let record = parsed(&parser, "a::b::c");
+        let record = parsed(&mut parser, "a::b::c");
         assert_eq!(record.key.as_deref(), Some(&b"a"[..]));
         assert_eq!(record.value.as_deref(), Some(&b"b::c"[..]));
         assert!(parser.parse(Bytes::from_static(b"ab")).is_err());

@@ -4,8 +4,8 @@ use clap::Args;
 use duramen_client::{ErrorCode, NewTopic, QueueChange, QueueDefinition, QueueTopic};
 use duramen_command::context::Context;
 use duramen_command::error::CliError;
-use duramen_command::output;
-use duramen_queue::Policy;
+use duramen_command::{output, values};
+use duramen_queue::{Policy, keys, spelling};
 use duramen_report::numbers::count;
 use duramen_report::shell::duramen;
 
@@ -57,8 +57,19 @@ fn parse_setting(text: &str) -> Result<(String, String), &'static str> {
     parse_pair(text).map_err(|_| "must be KEY=VALUE, such as lease=60s")
 }
 
+/// Says how the numbers in settings are understood.
+fn echo(settings: &[(String, String)]) {
+    for (key, value) in settings {
+        spelling::durations(key, value).into_iter().for_each(|it| values::echo_duration(key, it));
+        if key == keys::MAX_LENGTH_BYTES.name() {
+            values::echo_size(key, value);
+        }
+    }
+}
+
 /// Runs `create`.
 pub(super) async fn create(args: CreateArgs, context: &Context) -> Result<(), CliError> {
+    echo(&args.set);
     let ChangeArgs { queue, dry_run, .. } = args.change;
     let client = queue.client.connect(context).await?;
     let (name, queue) = (&queue.name, client.queue(&queue.name));
@@ -72,7 +83,9 @@ pub(super) async fn create(args: CreateArgs, context: &Context) -> Result<(), Cl
         created => return print(verb, &created?, dry_run, context),
     }
     // A node checks the settings only if the topic exists. A typo must not leave a topic behind.
-    Policy::parse(name, &change.set).map_err(|error| CliError::Failed(error.to_string()))?;
+    spelling::to_stored(change.set.clone(), context.now())
+        .and_then(|set| Policy::parse(name, &set))
+        .map_err(|error| CliError::Failed(error.to_string()))?;
     let topic = NewTopic::new(name).partitions(1);
     match client.admin().create_topic(if dry_run { topic.validate_only() } else { topic }).await {
         Ok(_) => output::note(&format!("{verb} topic {name} with 1 partition")),
@@ -92,6 +105,7 @@ pub(super) async fn alter(args: AlterArgs, context: &Context) -> Result<(), CliE
         args.change
             .confirm(&format!("Remove the messages of {} from", args.remove_topic.join(",")))?;
     }
+    echo(&args.set);
     let ChangeArgs { queue, dry_run, .. } = args.change;
     let change = QueueChange {
         topics: args.topic,

@@ -4,10 +4,9 @@ use clap::Args;
 use duramen_client::{MessageId, QueueReset, QueueStart, Timestamp};
 use duramen_command::context::Context;
 use duramen_command::error::CliError;
-use duramen_command::{output, table};
+use duramen_command::{output, table, values};
 use duramen_report::numbers::count;
 use duramen_report::shell::duramen;
-use duramen_report::time::TimeSpec;
 use serde_json::{Value, json};
 
 use super::message::{id_text, parse_id};
@@ -69,7 +68,7 @@ fn parse_start(text: &str, now: Timestamp) -> Result<QueueStart, CliError> {
     match text {
         "earliest" | "first" => Ok(QueueStart::Earliest),
         "latest" | "last" => Ok(QueueStart::Latest),
-        _ => TimeSpec::parse(text)
+        _ => values::time(text)
             .map(|time| QueueStart::Time(time.resolve(now)))
             .map_err(|error| CliError::Usage(format!("--to: {error}; or use earliest or latest"))),
     }

@@ -17,8 +17,8 @@ use duramen_command::context::Context;
 use duramen_command::error::CliError;
 use duramen_command::limits::DEFAULT_SERVER;
 use duramen_command::login::IDENTITY_ENVIRONMENT;
-use duramen_command::output;
 use duramen_command::signals::{self, Signals};
+use duramen_command::{output, values};
 use tokio::process::Command;
 use tokio::sync::{SetOnce, watch};
 
@@ -44,10 +44,10 @@ pub struct WorkArgs {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
     /// Exit after this many seconds without a running command
-    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
-    idle_exit: Option<u32>,
+    #[arg(long, value_name = "SECONDS", value_parser = values::seconds)]
+    idle_exit: Option<Duration>,
     /// Kill a command after this time, and retry its message
-    #[arg(long, value_parser = duramen_types::parse_duration, default_value = "1h")]
+    #[arg(long, value_parser = values::duration, default_value = "1h")]
     timeout: Duration,
     /// Send the command's stdout as the reply to a request
     #[arg(long)]
@@ -133,7 +133,7 @@ impl Handler {
         worker: Worker,
         mut signals: Signals,
     ) -> Result<WorkCounts, CliError> {
-        let idle_exit = self.args.idle_exit.map(|seconds| Duration::from_secs(seconds.into()));
+        let idle_exit = self.args.idle_exit;
 
         tokio::select! {
             // `stop` returns the same result.

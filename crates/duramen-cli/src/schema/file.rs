@@ -54,11 +54,7 @@ impl FileArgs {
 }
 
 fn read(source: impl Read) -> io::Result<String> {
-    let text = io::read_to_string(source.take(BODY_BYTES_MAX as u64))?;
-    if text.len() == BODY_BYTES_MAX {
-        return Err(io::ErrorKind::FileTooLarge.into());
-    }
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
+    duramen_command::input::text(source, BODY_BYTES_MAX)
 }
 
 fn reference(text: &str) -> Result<Value, &'static str> {

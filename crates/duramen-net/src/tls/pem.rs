@@ -18,6 +18,10 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
 /// Returns all sections of one type, at least one. The parser's errors are omitted, because they
 /// quote the input, which may be a key.
 pub(super) fn sections<T: PemObject>(what: &str, pem: &[u8]) -> Result<Vec<T>, TlsError> {
+    let pem = pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(pem);
+    if pem.starts_with(b"\xff\xfe") || pem.starts_with(b"\xfe\xff") {
+        return Err(TlsError::Invalid(format!("{what} is UTF-16: save it as UTF-8")));
+    }
     let sections = T::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>().unwrap_or_default();
     if sections.is_empty() {
         let reason = "is incomplete, encrypted, of another type or not in PEM format";

@@ -96,6 +96,7 @@ pub(crate) struct ServerConfig {
 impl ServerConfig {
     /// Adds the defaults and validates the configuration.
     pub(super) fn new(options: Options) -> Result<Self, CliError> {
+        let options = options.with_full_paths()?;
         let id = options.id.filter(|id| *id > 0);
         let id = id.ok_or_else(|| missing("id", "the node's id in the cluster, starting at 1"))?;
         let dir = options.dir.clone().ok_or_else(|| missing("dir", "the node's data directory"))?;

@@ -11,7 +11,7 @@ use duramen_command::connect::split_address;
 use duramen_command::context::Context;
 use duramen_command::error::CliError;
 use duramen_command::limits::{DEFAULT_SERVER, HTTP_PORT_STEP};
-use duramen_command::output;
+use duramen_command::{output, values};
 use duramen_env::{Connection, Listener, Net};
 use duramen_net::tls::{CA_FILE, ClientTls, TlsNet};
 use futures::future::BoxFuture;
@@ -40,7 +40,7 @@ pub struct HealthArgs {
     live: bool,
     /// Repeat the check until it succeeds, for at most this long (5m without a value)
     #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "5m")]
-    #[arg(value_parser = duramen_types::parse_duration)]
+    #[arg(value_parser = values::duration)]
     wait: Option<Duration>,
     /// The server's configuration file [env: DURAMEN_CONFIG]
     #[arg(long, value_name = "FILE")]

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, ValueEnum as _};
 use duramen_command::error::CliError;
 use duramen_command::logging::{LogFormat, LogOptions};
+use duramen_command::values::expand_home;
 
 use super::options::Options;
 
@@ -68,7 +69,7 @@ impl Options {
 
     /// Reads a file. Unknown keys are errors, so that typos are found.
     fn from_file(path: &Path) -> Result<Self, CliError> {
-        let text = std::fs::read_to_string(path).map_err(CliError::file("read", path))?;
+        let text = duramen_command::input::file_text(path).map_err(CliError::file("read", path))?;
         Self::from_toml(&text).map_err(|error| usage(format_args!("{}: {error}", path.display())))
     }
 
@@ -95,6 +96,20 @@ impl Options {
         let invalid = |_| usage(format_args!("{LOG_FORMAT_VARIABLE} must be text or json"));
         let format = format.transpose().map_err(invalid)?;
         self.with_flags(&flags, LogOptions { filter: read(LOG_VARIABLE), format })
+    }
+
+    /// Expands the home directory in paths.
+    pub(super) fn with_full_paths(self) -> Result<Self, CliError> {
+        let expand = |key: &str, path: Option<PathBuf>| {
+            path.map(expand_home)
+                .transpose()
+                .map_err(|problem| usage(format_args!("{key} {problem}")))
+        };
+        Ok(Self {
+            dir: expand("dir", self.dir)?,
+            tls_dir: expand("tls_dir", self.tls_dir)?,
+            ..self
+        })
     }
 
     /// Overrides options with the flags that were given.
@@ -129,6 +144,8 @@ fn values(option: &Arg, text: &str) -> Result<Vec<String>, String> {
             "0" | "false" | "no" => false.to_string(),
             _ => return Err("true or false".into()),
         }
+    } else if option.get_value_names().is_some_and(|names| names == ["BYTES"]) {
+        duramen_types::parse_size(text).map_err(|_| "a size such as 64MiB")?.to_string()
     } else if kind == TypeId::of::<u64>() || kind == TypeId::of::<usize>() {
         integer()?.to_string()
     } else if kind == TypeId::of::<u32>() {

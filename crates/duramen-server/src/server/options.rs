@@ -5,7 +5,9 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 use duramen_command::logging::LogFormat;
-use serde::Deserialize;
+use duramen_command::values::size;
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer};
 
 const PROTOCOLS: &str = "Clients of other queue systems";
 const EXTERNAL: &str = "Clients in another network";
@@ -61,16 +63,19 @@ pub(crate) struct Options {
     #[arg(long, num_args = 0..=1, default_missing_value = "true")]
     pub(super) insecure: Option<bool>,
     /// Stop accepting records when free disk space falls below this [default: 268435456]
-    #[arg(long, value_name = "BYTES")]
+    #[arg(long, value_name = "BYTES", value_parser = size::<u64>)]
+    #[serde(default, deserialize_with = "size_in_file")]
     pub(super) disk_reserve_bytes: Option<u64>,
     /// Write segments without the page cache if the file system allows it [default: true]
     #[arg(long, num_args = 0..=1, default_missing_value = "true")]
     pub(super) direct_writes: Option<bool>,
     /// Bytes per second that the balancer moves; 0 moves only leaders [default: 67108864]
-    #[arg(long, value_name = "BYTES")]
+    #[arg(long, value_name = "BYTES", value_parser = size::<u64>)]
+    #[serde(default, deserialize_with = "size_in_file")]
     pub(super) balance_bytes_per_second: Option<u64>,
     /// Bytes per second that compaction reads; 0 pauses it [default: 134217728]
-    #[arg(long, value_name = "BYTES")]
+    #[arg(long, value_name = "BYTES", value_parser = size::<u64>)]
+    #[serde(default, deserialize_with = "size_in_file")]
     pub(super) compaction_bytes_per_second: Option<u64>,
     /// Assignor of consumer groups: uniform or range; use the same on every node [default: uniform]
     #[arg(long, value_name = "NAME")]
@@ -103,7 +108,8 @@ pub(crate) struct Options {
     #[arg(long, value_name = "HOST:PORT", help_heading = PROTOCOLS)]
     pub(super) amqp_listen: Option<String>,
     /// Memory for the messages of exclusive AMQP queues; 0 replicates them [default: 268435456]
-    #[arg(long, value_name = "BYTES", help_heading = PROTOCOLS)]
+    #[arg(long, value_name = "BYTES", help_heading = PROTOCOLS, value_parser = size::<usize>)]
+    #[serde(default, deserialize_with = "size_in_file")]
     pub(super) exclusive_queue_bytes: Option<usize>,
     /// Address for clients of Azure Storage Queue [default: off]
     #[arg(long, value_name = "HOST:PORT", help_heading = PROTOCOLS)]
@@ -137,10 +143,12 @@ pub(crate) struct Options {
     #[arg(long, value_name = "N", help_heading = SECURITY)]
     pub(super) connections_per_user: Option<usize>,
     /// Memory for the requests and unread responses of all clients [default: 134217728]
-    #[arg(long, value_name = "BYTES", help_heading = SECURITY)]
+    #[arg(long, value_name = "BYTES", help_heading = SECURITY, value_parser = size::<usize>)]
+    #[serde(default, deserialize_with = "size_in_file")]
     pub(super) client_memory_bytes: Option<usize>,
     /// Share of one connection in that memory [default: 8388608]
-    #[arg(long, value_name = "BYTES", help_heading = SECURITY)]
+    #[arg(long, value_name = "BYTES", help_heading = SECURITY, value_parser = size::<usize>)]
+    #[serde(default, deserialize_with = "size_in_file")]
     pub(super) connection_memory_bytes: Option<usize>,
     /// File or https URL with the public keys that verify tokens (JWT)
     #[arg(long, value_name = "FILE|URL", help_heading = SECURITY)]
@@ -174,4 +182,12 @@ pub(super) enum ModeName {
     Off,
     Permissive,
     Enforce,
+}
+
+/// Reads a number of bytes, or a text with a unit.
+fn size_in_file<'de, D: Deserializer<'de>, T: TryFrom<u64>>(
+    file: D,
+) -> Result<Option<T>, D::Error> {
+    let value = toml::Value::deserialize(file)?;
+    size(value.as_str().unwrap_or(&value.to_string())).map(Some).map_err(D::Error::custom)
 }

@@ -1,0 +1,85 @@
+//! Finds the key and the timestamp in a JSON value. Numbers keep their digits.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use duramen_client::Timestamp;
+use duramen_command::output;
+use duramen_types::time::Reading;
+use serde_json::value::RawValue;
+
+use super::parse::LineError;
+
+/// The names that an error lists.
+const LISTED_FIELDS: usize = 20;
+
+pub(super) fn key(json: &RawValue, field: &str) -> Result<Option<Bytes>, LineError> {
+    let value = find(json, field)?;
+    if value.get().starts_with(['[', '{']) {
+        return Err(LineError::NoKey { field: field.to_owned() });
+    }
+    Ok(text(value)?.map(Bytes::from))
+}
+
+/// Says how the time was understood, unless its spelling was `explained` before.
+pub(super) fn timestamp(
+    json: &RawValue,
+    field: &str,
+    explained: &mut Vec<Option<&'static str>>,
+) -> Result<Option<Timestamp>, LineError> {
+    let value = find(json, field)?;
+    let Some(text) = text(value)? else { return Ok(None) };
+    let reading = Reading::parse(&text).map_err(|problem| LineError::NoTime {
+        field: field.to_owned(),
+        found: value.get().to_owned(),
+        problem,
+    })?;
+    if !explained.contains(&reading.spelling) {
+        explained.push(reading.spelling);
+        reading.explain(&text).inspect(|note| output::note(&format!("field {field:?}: {note}")));
+    }
+    Ok(Some(reading.at))
+}
+
+/// Returns a string's content, `None` for null, and any other value as it is written.
+fn text(value: &RawValue) -> serde_json::Result<Option<String>> {
+    if value.get().starts_with(['"', 'n']) {
+        serde_json::from_str(value.get())
+    } else {
+        Ok(Some(value.get().to_owned()))
+    }
+}
+
+fn members(json: &RawValue) -> BTreeMap<String, &RawValue> {
+    serde_json::from_str(json.get()).unwrap_or_default()
+}
+
+/// Finds a field by its name, or by a JSON pointer (RFC 6901) if it starts with a slash.
+fn lookup<'a>(json: &'a RawValue, field: &str) -> Option<&'a RawValue> {
+    let Some(pointer) = field.strip_prefix('/') else { return members(json).remove(field) };
+    pointer.split('/').try_fold(json, |parent, step| {
+        if parent.get().starts_with('[') {
+            serde_json::from_str::<Vec<&RawValue>>(parent.get())
+                .ok()?
+                .get(step.parse::<usize>().ok()?)
+                .copied()
+        } else {
+            members(parent).remove(&step.replace("~1", "/").replace("~0", "~"))
+        }
+    })
+}
+
+fn find<'a>(json: &'a RawValue, field: &str) -> Result<&'a RawValue, LineError> {
+    lookup(json, field).ok_or_else(|| {
+        let pointer = format!("/{}", field.trim_start_matches(['$', '.']).replace('.', "/"));
+        let names: Vec<_> = members(json).into_keys().collect();
+        let similar = names.iter().find(|it| it.eq_ignore_ascii_case(field));
+        let advice = match lookup(json, &pointer).map(|_| &pointer).or(similar) {
+            Some(other) => format!("did you mean {other}?"),
+            None => {
+                format!("the fields are {:?}", Vec::from_iter(names.iter().take(LISTED_FIELDS)))
+            }
+        };
+        LineError::NoField { field: field.to_owned(), advice }
+    })
+}

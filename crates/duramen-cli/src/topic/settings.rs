@@ -1,0 +1,83 @@
+//! Says what the settings of a topic mean, and asks before they delete records.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use duramen_client::{Admin, Start, Timestamp};
+use duramen_command::confirm::{ConfirmArgs, would_ask};
+use duramen_command::error::CliError;
+use duramen_command::{output, values};
+use duramen_metadata::ConfigKey;
+use duramen_report::numbers::{count, grouped};
+use duramen_types::describe_duration;
+
+use super::AlterArgs;
+
+pub(super) fn echo(settings: &[(String, String)]) {
+    for (key, value) in settings {
+        match key.rsplit('.').next() {
+            Some("ms") => values::echo_duration(key, value),
+            Some("bytes") => values::echo_size(key, value),
+            _ => {}
+        }
+    }
+}
+
+/// Asks on a terminal if a change lowers the retention.
+pub(super) async fn confirm_retention(
+    admin: &Admin,
+    args: &AlterArgs,
+    now: Timestamp,
+) -> Result<(), CliError> {
+    let keys = [ConfigKey::RetentionMs, ConfigKey::RetentionBytes];
+    if !would_ask(args.growth.yes) || keys.iter().all(|key| new_limit(args, *key).is_none()) {
+        return Ok(());
+    }
+    let topic = admin.describe_topic(&args.name).await?;
+    let current =
+        |name: &str| topic.config.iter().find(|it| it.name == name).map(|it| it.value.as_str());
+    let old_limit =
+        |key: ConfigKey| current(key.name()).and_then(|it| it.parse().ok()).unwrap_or(u64::MAX);
+    let [age, size] = keys.map(|key| new_limit(args, key).filter(|new| *new < old_limit(key)));
+    if age.or(size).is_none() || current("cleanup.policy") == Some("compact") {
+        return Ok(());
+    }
+    let oldest = now.saturating_add_millis(-i64::try_from(age.unwrap_or(0)).unwrap_or(i64::MAX));
+    let positions: BTreeMap<_, _> =
+        topic.partitions.iter().map(|it| (it.id, Start::Timestamp(oldest))).collect();
+    let offsets = admin.list_offsets(&args.name, &positions).await?;
+    let all = count(
+        offsets
+            .values()
+            .map(|it| it.high_watermark.distance_from(it.log_start_offset))
+            .fold(0, u64::saturating_add),
+        "record",
+    );
+    if let Some(millis) = age {
+        let older = offsets
+            .values()
+            .map(|it| it.offset.distance_from(it.log_start_offset))
+            .fold(0, u64::saturating_add);
+        let age = describe_duration(Duration::from_millis(millis));
+        output::note(&format!(
+            "records older than {age} will be deleted: by their timestamps, {} of {all}",
+            grouped(older)
+        ));
+    }
+    if let Some(bytes) = size {
+        output::note(&format!(
+            "of {all}, only about the newest {} in each partition will remain",
+            count(bytes, "byte")
+        ));
+    }
+    args.client
+        .confirm(&format!("Lower the retention of {}", args.name), ConfirmArgs { yes: false })
+}
+
+/// Returns `None` if a setting stays, or becomes unlimited or invalid.
+fn new_limit(args: &AlterArgs, key: ConfigKey) -> Option<u64> {
+    let set =
+        args.config.iter().rfind(|(name, _)| name == key.name()).map(|(_, value)| value.as_str());
+    let reset = args.reset.iter().any(|it| it == key.name()).then(|| key.default_value());
+    key.canonical(set.or(reset)?).ok()?.parse().ok()
+}

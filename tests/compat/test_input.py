@@ -1,0 +1,184 @@
+"""Tests the command with files and values as people save and type them."""
+
+import gzip
+import json
+import os
+import pty
+import subprocess
+import time
+from pathlib import Path
+
+import pytest
+import zstandard
+from conftest import Cluster
+from secured import PATIENCE, PROGRAM, Servers, password_login, wait_for
+
+BOM = "\ufeff".encode()
+LINES = '{"id":"007","note":"é, \\"x\\""}\n{"id":"2","note":"a\\nb"}\n'
+TABLE = 'id,note\n007,"é, ""x"""\n2,"a\nb"\n'
+RECORDS = list(zip(["007", "2"], LINES.splitlines()))
+OBJECTS = [json.loads(it) for it in LINES.splitlines()]
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    started = Cluster(1)
+    yield started
+    started.stop()
+
+
+class Shell:
+    """Runs commands in which T stands for a new topic."""
+
+    def __init__(self, cluster, topic):
+        self.topic, self.env = topic, {"DURAMEN_SERVERS": cluster.grpc}
+        self.run("topic create T")
+
+    def words(self, line):
+        return [PROGRAM, *(self.topic if it == "T" else it for it in line.split())]
+
+    def run(self, line, stdin=b"", code=0):
+        done = subprocess.run(self.words(line), input=stdin, env=self.env, capture_output=True, timeout=PATIENCE)
+        assert done.returncode == code, done.stderr
+        self.notes = done.stderr.decode()
+        return done.stdout
+
+    def records(self, options=""):
+        return [json.loads(it) for it in self.run(f"consume T --json {options}").splitlines()]
+
+    def pairs(self):
+        return [(it["key"], it["value"]) for it in self.records()]
+
+
+@pytest.fixture
+def shell(cluster, name):
+    return Shell(cluster, name)
+
+
+def test_every_way_to_save_a_file_gives_the_same_records(shell):
+    texts = [LINES, LINES.replace("\n", "\r\n"), "\n" + LINES.replace("\n", "\n\n"), LINES.strip(), TABLE, TABLE.strip(), f"\n{TABLE},\n\n"]
+    texts += [json.dumps(OBJECTS, ensure_ascii=False, indent=it) for it in (None, 2)]
+    texts += ["".join(json.dumps(it, ensure_ascii=False, indent=1) for it in OBJECTS)]
+    texts += [f'{top}id{it}note{it}\r\n007{it}"é, ""x"""{it}\r\n2{it}"a\nb"{it}\r\n' for top, it in [("", ";"), ("", "\t"), ("", "|"), ("sep=;\r\n", ";")]]
+    files = [text.encode(it) for text in texts for it in ["utf-8", "utf-16"]]
+    files += [LINES.encode(it) for it in ["utf-8-sig", "utf-16-le", "utf-16-be"]]
+    files += [gzip.compress(files[0][:9]) + gzip.compress(files[0][9:]), zstandard.compress(TABLE.encode("utf-16"))]
+    for file in files:
+        shell.run("produce T --key-field id", file)
+        assert shell.notes == "", file
+    assert shell.pairs() == RECORDS * len(files)
+
+
+@pytest.mark.parametrize(
+    ("options", "file", "pairs", "warning"),
+    [
+        ("-K : -Z", BOM + b"ann:1\r\n\r\nbob:\r\n", [("ann", "1"), ("bob", None)], ""),
+        (r"-K \t", b"a\tb\n", [("a", "b")], ""),
+        ("", "a\n\nb\n".encode("utf-16"), [(None, "a"), (None, ""), (None, "b")], ""),
+        ("", gzip.compress(b"a\n"), [(None, "a")], ""),
+        ("", b"a\r\n", [(None, "a\r")], "carriage return"),
+        ("--raw -k k", BOM + b"a\r\n", [("k", "\ufeffa\r")], ""),
+        ("", b"[\n1]", [(None, "["), (None, "1]")], "--format array"),
+        ("", b"a;b\n1;2\n", [(None, "a;b"), (None, "1;2")], "--format csv"),
+        ("--format array", b'[1.10, "a ]", [2]]', [(None, "1.10"), (None, '"a ]"'), (None, "[2]")], ""),
+        ("--key-field /0", b"[1,2]\n[3]\n", [("1", "[1,2]"), ("3", "[3]")], ""),
+        ("--format csv --separator :", b"a:b\n1,5:2\n", [(None, '{"a":"1,5","b":"2"}')], ""),
+    ],
+)
+def test_options_decide_what_a_record_is(shell, options, file, pairs, warning):
+    shell.run(f"produce T {options}", file)
+    assert warning in shell.notes and bool(warning) == bool(shell.notes)
+    assert shell.pairs() == pairs
+
+
+def test_unreadable_input_names_its_cause_and_stores_nothing(shell):
+    for options, file, cause in [
+        ("--key-field user.id", b'{"user":{"id":1}}', "did you mean /user/id?"),
+        ("--key-field id", b"ID;a\n1;2\n", 'CSV row 1: there is no field "id"; did you mean ID?'),
+        ("--key-field id", b'{"a":1}', 'the fields are ["a"]'),
+        ("--timestamp-field t", b'{"t":"02/03/2018"}', "2018-03-02T00:00:00.000Z or 2018-02-03"),
+        ("--format csv", b'a,b\n1,"2\n3,4\n', "line 2 of the CSV: a quote is not closed"),
+        ("--format csv", b"a,b\n1\n", '"b" is missing'),
+        ("--format csv", b"a,a\n1,2\n", "name each column once"),
+        ("--format csv", b"Orders\na;b\n", "the first line must name"),
+        ("--format csv", "a\né\n".encode("cp1252"), "not UTF-8"),
+        ("--format array", b"[1 2]", "a comma"),
+        ("--format array", b"[12", "ends within"),
+        ("-K :", b"a:1\rb:2\r", "no line feeds"),
+        ("", gzip.compress(b"abc" * 99)[:-9], "gzip is damaged"),
+        ("", b"PK\3\4abc", "ZIP"),
+    ]:
+        shell.run(f"produce T {options}", file, code=1)
+        assert cause in shell.notes
+    assert shell.records() == []
+
+
+def test_numbers_keep_their_digits_and_times_their_meaning(shell):
+    times = ["1700000000", "1700000000000.0", "1700000000000000", '"2023-11-14 22:13:20 UTC"', "20231114"]
+    ids = [f"9876543210987654321{it}" for it in range(4)] + ["1.10"]
+    shell.run("produce T --key-field id --timestamp-field t", "".join(f'{{"id":{id},"t":{t}}}\n' for id, t in zip(ids, times)).encode())
+    assert '"1700000000" is read as seconds since 1970: 2023-11-14T22:13:20.000Z' in shell.notes
+    assert [(it["key"], it["timestamp"]) for it in shell.records()] == list(zip(ids, [1_700_000_000_000] * 4 + [1_699_920_000_000]))
+    assert [len(shell.records(f"--since {it}")) for it in ["20231114", "20231115", "1700000001", "yesterday"]] == [5, 0, 0, 0]
+    for line in ["consume T --since 2018", "replay T --since 1h --until 2h", "produce T --deliver-at 1h"]:
+        shell.run(line, code=2)
+    due = int(time.time()) + 86_400
+    shell.run(f"produce T --deliver-at {due}", b"later")
+    assert shell.records()[-1]["headers"] == [["deliver-at", f"{due}000"]]
+
+
+@pytest.mark.parametrize(("options", "start"), [("", b"\n"), ("--format csv", b"a\n1\n"), ("--format json", b"[\n1,")])
+def test_record_is_sent_before_the_input_ends(shell, options, start):
+    with subprocess.Popen(shell.words(f"produce T {options}"), stdin=subprocess.PIPE, env=shell.env, bufsize=0) as process:
+        process.stdin.write(start)
+        assert len(wait_for(shell.records)) == 1
+
+
+def test_settings_are_echoed_in_words(shell):
+    printed = shell.run("queue create T --set ttl=3600 --set lease=PT1M --set start=2018-02-03")
+    assert 'ttl: "3600" is 3.6 seconds' in shell.notes and b"lease=60s" in printed and b"2018-02-03T00:00:00.000Z" in printed
+    assert b"1500000000" in shell.run("topic alter T -c retention.bytes=1.5G -c retention.ms=30")
+    assert "1,500,000,000 bytes" in shell.notes and "30 milliseconds" in shell.notes
+
+
+def test_lower_retention_asks_on_a_terminal(shell):
+    shell.run("produce T --timestamp-field t", b'{"t":"2018-02-03"}\n{"t":null}\n')
+    keyboard, terminal = pty.openpty()
+    for change, answer, code in [("-c retention.ms=30d", "", 0), ("--reset retention.ms", "n\n", 1), ("-c retention.ms=1d", "y\n", 0)]:
+        os.write(keyboard, answer.encode())
+        assert subprocess.call(shell.words(f"topic alter T {change}"), stdin=terminal, stderr=terminal, env=shell.env, timeout=PATIENCE) == code
+    assert b"older than 7 days will be deleted: by their timestamps, 1 of 2 records" in os.read(keyboard, 4096)
+
+
+def test_offsets_with_a_mark_are_imported_and_a_misspelled_topic_is_named(shell):
+    offsets = [{"topic": it, "partition": 0, "offset": 0} for it in [shell.topic, "misspelled"]]
+    assert b"reset 1 partition" in shell.run("group import T -", BOM + json.dumps({"group": "g", "offsets": offsets}).encode())
+    assert "misspelled" in shell.notes
+
+
+def test_secrets_and_configuration_come_from_windows(tmp_path):
+    (tmp_path / "node.toml").write_text('disk_reserve_bytes = "256MiB"\r\n', "utf-16")
+    with Servers(tmp_path, 1, "--config node.toml") as servers:
+        servers.create_certificates()
+        for file in [tmp_path / "certs/node-1/node.pem"]:
+            file.write_bytes(BOM + file.read_bytes())
+        servers.start(servers.ids)
+        servers.create_administrator()
+        (tmp_path / "ca.pem").write_text(servers.read("ca.pem"), "utf-16")
+        (tmp_path / "saved").write_bytes(BOM + b"correct horse battery\r\n")
+        (tmp_path / "win.password").write_text("correct horse battery")
+        servers.run("user create win --new-password-file saved")
+        assert servers.json("topic list", password_login("win")) == []
+        servers.run("quota set --for win --produce-bytes 10MB/s")
+        assert "10000000" in servers.run("quota list --json")
+
+
+@pytest.mark.parametrize(("existing", "expected"), [("home", "home/data"), ("~/data", "~/data")])
+def test_home_directory_is_expanded_unless_the_literal_one_exists(tmp_path, existing, expected):
+    (tmp_path / existing).mkdir(parents=True)
+    (tmp_path / "node.toml").write_text('dir = "~/data"')
+    address = Servers(tmp_path, 1).addresses(0)
+    line = f"server --id 1 --config node.toml --listen {address} --seed {address} --exit-with-stdin"
+    with subprocess.Popen([PROGRAM, *line.split()], cwd=tmp_path, env={"HOME": tmp_path / "home"}, stdin=subprocess.PIPE):
+        found = wait_for(lambda: list(tmp_path.glob("*/*/identity.json")))
+    assert [it.parent.relative_to(tmp_path) for it in found] == [Path(expected)]
