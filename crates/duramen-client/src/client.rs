@@ -60,6 +60,9 @@ impl Client {
         };
         let cluster = Arc::new(Cluster::new(env, options));
         let answer = cluster.describe_cluster().await?;
+        if let Some(outage) = answer.lost_majority() {
+            tracing::warn!("{outage}");
+        }
         Ok(Self { cluster_id: Cluster::cluster_id(&answer), cluster })
     }
 

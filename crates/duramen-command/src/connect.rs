@@ -9,7 +9,7 @@ use crate::confirm::{ConfirmArgs, confirm};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::limits::DEFAULT_SERVER;
-use crate::values;
+use crate::{outage, values};
 
 /// Options of all commands that connect to a cluster.
 #[derive(Clone, Debug, Args)]
@@ -51,7 +51,13 @@ pub async fn connect(
         tls: context.login.tls.clone(),
         credentials: context.login.credentials.clone(),
     };
-    Ok(Client::with_env(context.env.clone(), options).await?)
+    let mut connecting = Box::pin(Client::with_env(context.env.clone(), options));
+    let client = tokio::select! {
+        client = &mut connecting => client?,
+        () = outage::note_if_unreachable(context, servers, timeout) => connecting.await?,
+    };
+    context.connected.get_or_init(|| servers.to_vec());
+    Ok(client)
 }
 
 /// Whether a string has the form `host:port`.

@@ -1,5 +1,7 @@
 //! The environment and global options that every command receives.
 
+use std::sync::{Arc, OnceLock};
+
 use duramen_env::Env;
 use duramen_types::Timestamp;
 
@@ -21,6 +23,8 @@ pub struct Context {
     pub log: LogOptions,
     /// The certificates and credentials for connections to the cluster.
     pub login: Login,
+    /// The addresses through which the command first connected. All clones share them.
+    pub connected: Arc<OnceLock<Vec<String>>>,
 }
 
 impl Context {
@@ -32,6 +36,7 @@ impl Context {
             verbose: global.verbose,
             log: LogOptions { filter: global.log.clone(), format: global.log_format },
             login,
+            connected: Arc::default(),
         }
     }
 

@@ -25,6 +25,9 @@ pub enum CliError {
     /// The cluster rejected a request or is unreachable.
     #[error(transparent)]
     Client(#[from] ClientError),
+    /// A call failed while too few nodes were up. The text says how many.
+    #[error("{0}")]
+    NoMajority(String),
     /// A permission is missing.
     #[error("{message}")]
     Denied {
@@ -117,6 +120,11 @@ impl CliError {
         let error = match self {
             Self::Client(error) => error,
             Self::Denied { hint, .. } => return Some(hint.clone()),
+            Self::NoMajority(_) => {
+                return Some(
+                    "start or reconnect the other nodes; `duramen doctor` names them".into(),
+                );
+            }
             _ => return None,
         };
         if let ClientError::Timeout { last: Some(last), .. } = error

@@ -17,6 +17,7 @@ pub mod input;
 pub mod limits;
 pub mod logging;
 pub mod login;
+pub mod outage;
 pub mod output;
 pub mod partitions;
 pub mod private_file;

@@ -57,6 +57,10 @@ pub const DOCTOR_EXAMPLES: usize = 5;
 /// How long a command spends on a hint that it can do without.
 pub const HINT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// A command that has not connected after this time checks whether any server listens. A running
+/// node usually answers sooner, and a person does not notice the delay.
+pub(crate) const UNREACHABLE_NOTE_DELAY: Duration = Duration::from_millis(250);
+
 /// Size of an answer over HTTP: enough for the subjects of a full schema registry.
 pub const HTTP_ANSWER_BYTES: usize = 32 << 20;
 

@@ -8,6 +8,7 @@
 //! than a hundred bytes in memory, so the decoder stops at [`limits::RECORD_ITEMS_MAX`].
 
 pub mod limits;
+mod majority;
 mod record_list;
 mod unary;
 

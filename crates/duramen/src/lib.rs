@@ -10,6 +10,7 @@ use std::process::ExitCode;
 
 use duramen_command::context::Context;
 use duramen_command::error::CliError;
+use duramen_command::outage;
 
 /// Runs the command and returns its exit code.
 #[must_use]
@@ -34,7 +35,8 @@ fn run() -> Result<(), CliError> {
         .build()
         .map_err(|source| CliError::System { action: "start the async runtime", source })?;
     let context = Context::new(&cli.global, cli.load_login(&profile)?);
-    let outcome = runtime.block_on(cli.command.run(context));
+    let outcome = runtime.block_on(cli.command.run(context.clone()));
+    let outcome = outcome.map_err(|error| runtime.block_on(outage::explain(error, &context)));
     // An abandoned read from stdin must not keep the process running.
     runtime.shutdown_background();
     outcome

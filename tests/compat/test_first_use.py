@@ -1,0 +1,52 @@
+"""Tests what the command and the nodes say about outages and common mistakes."""
+
+import json
+import re
+import subprocess
+
+import pytest
+from secured import ADMIN, GRPC, HOST, HTTP, PATIENCE, PROGRAM, Servers, wait_for
+
+
+@pytest.fixture
+def three(tmp_path):
+    with Servers(tmp_path, 3) as servers:
+        servers.start(servers.ids, "off")
+        wait_for(lambda: len(servers.json("cluster describe", "")["nodes"]) == 3)
+        servers.create_topic("orders", "")
+        wait_for(lambda: all(it["metadata_voter"] for it in servers.json("cluster describe", "")["nodes"]))
+        yield servers
+
+
+def kill(servers, node):
+    servers.processes[node].kill()
+    servers.processes[node].wait()
+
+
+def notes(servers, line, login=""):
+    """Returns the stderr of a command that succeeds."""
+    process = servers.spawn(f"{line} {login}", stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
+    _, printed = process.communicate(timeout=PATIENCE)
+    assert process.returncode == 0, printed
+    return printed
+
+
+def test_errors_without_a_majority_count_the_nodes(three):
+    kill(three, 3)
+    assert "nodes are up" not in notes(three, "cluster describe")
+    kill(three, 2)
+    wait_for(lambda: sum(it["alive"] for it in three.json("cluster describe", "")["nodes"]) == 1)
+    (three.home / "input").write_text("a\n")
+    for line in ["topic create more", "backup saved", "produce orders --file input --delivery-timeout 2s"]:
+        early, _, error = three.run(f"{line} --timeout 2s", "", code=1).partition("error: ")
+        assert "only 1 of 3 nodes is up" in early and "only 1 of 3 nodes is up" in error
+        assert "no answer" not in error and "duramen dev" not in error
+
+
+def test_command_reports_a_missing_server_and_waits_for_it(tmp_path):
+    with Servers(tmp_path, 1) as servers:
+        command = servers.processes["command"] = servers.spawn("topic list --timeout 60s", stderr=subprocess.PIPE)
+        note = command.stderr.readline()
+        assert note.startswith("no node can be reached") and servers.addresses(GRPC) in note and "refused" in note
+        servers.start(servers.ids, "off")
+        assert command.wait(PATIENCE) == 0
