@@ -36,6 +36,30 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Node {{ $labels.instance }} has damaged replicas. Check its disk.
+      - alert: DuramenPeersDown
+        expr: duramen_peers_down > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Node {{ $labels.instance }} cannot reach all other nodes. Run duramen doctor.
+      - alert: DuramenPartitionsUnderReplicated
+        expr: duramen_partitions_under_replicated > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Partitions that {{ $labels.instance }} leads have replicas out of sync. Run duramen doctor.
+      - alert: DuramenManyConnections
+        expr: duramen_connections / duramen_connections_max > 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Node {{ $labels.instance }} will soon reject connections. Raise its limit on open files.
+      - alert: DuramenMemoryAlmostFull
+        expr: duramen_memory_bytes / duramen_memory_limit_bytes > 0.9
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Node {{ $labels.instance }} uses over 90 % of its memory. Add memory, or lower client_memory_bytes.
       - alert: DuramenSlowDisk
         expr: histogram_quantile(0.99, rate(duramen_log_sync_seconds_bucket[5m])) > 0.05
         for: 15m

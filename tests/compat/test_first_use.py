@@ -50,3 +50,41 @@ def test_command_reports_a_missing_server_and_waits_for_it(tmp_path):
         assert note.startswith("no node can be reached") and servers.addresses(GRPC) in note and "refused" in note
         servers.start(servers.ids, "off")
         assert command.wait(PATIENCE) == 0
+
+
+def gauge(servers, node, name):
+    found = re.search(rf"^duramen_{name} (\S+)$", servers.page(node, "/metrics", tls=False)[1], re.M)
+    return float(found[1]) if found else -1
+
+
+def test_dead_node_is_in_the_logs_and_metrics_of_the_others(three):
+    def totals():
+        return [sum(gauge(three, node, it) for node in [1, 2]) for it in ["peers_up", "peers_down", "partitions_under_replicated"]]
+
+    def levels(node, text):
+        lines = (three.home / f"{node}.log").read_text()[starts[node] :].split("\n")[:-1]
+        return [json.loads(it)["level"] for it in lines if text in it]
+
+    wait_for(lambda: totals() == [4, 0, 0])
+    starts = {node: len(three.read(f"{node}.log")) for node in [1, 2]}
+    kill(three, 3)
+    wait_for(lambda: (found := totals())[:2] == [2, 2] and found[2] > 0)
+    wait_for(lambda: levels(1, "node 3 is down") and levels(2, "node 3 is down"))
+    three.start([3], "off")
+    wait_for(lambda: totals() == [4, 0, 0] and levels(1, "node 3 is up again"))
+    assert levels(1, "node 3 is down") == levels(2, "node 3 is down") == ["WARN"]
+
+
+@pytest.fixture(scope="module")
+def one(tmp_path_factory):
+    with Servers(tmp_path_factory.mktemp("one"), 1) as servers:
+        servers.start(servers.ids, "off")
+        yield servers
+
+
+def test_connections_and_memory_have_metrics(one):
+    one.create_topic("followed", "")
+    one.processes["reader"] = one.spawn("consume followed --follow")
+    wait_for(lambda: 2 <= gauge(one, 1, "connections") < gauge(one, 1, "connections_max"))
+    kill(one, "reader")
+    wait_for(lambda: 100_000 < gauge(one, 1, "memory_bytes") < gauge(one, 1, "memory_limit_bytes"))

@@ -35,6 +35,12 @@ pub const QUEUE_BYTES: &str = "duramen_produce_queue_bytes";
 pub const REPLICAS_OUT: &str = "duramen_replicas_out";
 /// Number of partition replicas that neither hear a leader nor lead with a majority.
 pub const REPLICAS_WITHOUT_LEADER: &str = "duramen_replicas_without_leader";
+/// Number of partitions that this node leads and that have a replica out of sync.
+pub const PARTITIONS_UNDER_REPLICATED: &str = "duramen_partitions_under_replicated";
+/// Number of other nodes that this node reaches.
+pub const PEERS_UP: &str = "duramen_peers_up";
+/// Number of other nodes that this node does not reach.
+pub const PEERS_DOWN: &str = "duramen_peers_down";
 
 /// Number of replicas that are being replaced, in partitions that this node leads.
 pub const REPLACEMENTS: &str = "duramen_replacements";
@@ -86,6 +92,17 @@ pub(crate) fn fetched(bytes: usize) {
 #[expect(clippy::cast_precision_loss, reason = "gauge values stay far below 2^53")]
 pub(crate) fn replicas_without_leader(count: usize) {
     metrics::gauge!(REPLICAS_WITHOUT_LEADER).set(count as f64);
+}
+
+#[expect(clippy::cast_precision_loss, reason = "gauge values stay far below 2^53")]
+pub(crate) fn partitions_under_replicated(count: usize) {
+    metrics::gauge!(PARTITIONS_UNDER_REPLICATED).set(count as f64);
+}
+
+#[expect(clippy::cast_precision_loss, reason = "gauge values stay far below 2^53")]
+pub(crate) fn peers(up: usize, down: usize) {
+    metrics::gauge!(PEERS_UP).set(up as f64);
+    metrics::gauge!(PEERS_DOWN).set(down as f64);
 }
 
 #[expect(clippy::cast_precision_loss, reason = "gauge values stay far below 2^53")]

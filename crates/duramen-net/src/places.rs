@@ -60,6 +60,13 @@ impl Places {
         Arc::new(Self(Mutex::new(State { limit, next_number: 0, taken: BTreeMap::new() })))
     }
 
+    /// Returns the number of taken places, and the number of all places.
+    #[must_use]
+    pub fn usage(&self) -> (usize, usize) {
+        let state = lock(&self.0);
+        (state.taken.len(), state.limit)
+    }
+
     /// Takes a place, unless the connections of all listeners together have used up the share.
     #[must_use]
     pub fn take(self: &Arc<Self>, share: Share) -> Option<Place> {

@@ -18,6 +18,7 @@ mod security;
 mod security_config;
 #[cfg(test)]
 mod tests;
+mod usage;
 
 use std::path::PathBuf;
 

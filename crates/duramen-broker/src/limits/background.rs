@@ -5,6 +5,9 @@ use std::time::Duration;
 /// How often the metrics of replicas are updated.
 pub const GAUGES_INTERVAL: Duration = Duration::from_secs(2);
 
+/// How long a node is unreachable before the others log a warning. A broken link reconnects sooner.
+pub const NODE_DOWN_WARN_DELAY: Duration = Duration::from_secs(5);
+
 /// How often retention checks the partitions that this node leads.
 pub const RETENTION_INTERVAL: Duration = Duration::from_secs(2);
 

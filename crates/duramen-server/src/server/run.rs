@@ -33,6 +33,7 @@ use super::notify;
 use super::panics;
 use super::protocols::Protocol;
 use super::security::Security;
+use super::usage;
 use crate::limits;
 
 /// The buckets of all duration histograms, in seconds, from fast appends to slow elections.
@@ -44,7 +45,7 @@ const SECONDS: [f64; 14] =
 /// than this.
 const GAUGE_IDLE: Duration = Duration::from_secs(60);
 
-/// How often histograms are cleaned up and the version gauge is updated.
+/// How often histograms are cleaned up and the gauges of the process are updated.
 const UPKEEP: Duration = Duration::from_secs(5);
 
 /// A gauge with the version as a label. Its value is always 1.
@@ -125,7 +126,7 @@ pub(super) async fn run(
         Protocol::serve(it, &outward, listener, Arc::clone(&broker), &config, shutdown())
     };
     let listeners: Vec<_> = protocols.into_iter().map(serve).chain(kafka).collect();
-    let upkeep = env.tasks.critical("metrics-upkeep", upkeep(metrics));
+    let upkeep = env.tasks.critical("metrics-upkeep", upkeep(metrics, Arc::clone(&broker)));
     announce(&config);
     let (orders, reporting) = faults.map(|faults| faults.start(&env, Arc::clone(&broker))).unzip();
     let stop = Box::pin(stop_on_request(&broker, signals, (stdin, orders), config.stop_wait));
@@ -352,12 +353,13 @@ fn metrics() -> Result<PrometheusHandle, CliError> {
     builder.install_recorder().map_err(failed)
 }
 
-async fn upkeep(metrics: PrometheusHandle) {
+async fn upkeep(metrics: PrometheusHandle, broker: Arc<Broker>) {
     let mut interval = tokio::time::interval(UPKEEP);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         interval.tick().await;
         metrics::gauge!(BUILD_INFO, "version" => env!("CARGO_PKG_VERSION")).set(1.0);
+        usage::report(broker.places());
         metrics.run_upkeep();
     }
 }
