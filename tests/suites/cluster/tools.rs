@@ -157,7 +157,7 @@ async fn doctor_reports_the_loss_of_one_node_and_of_the_majority() -> Outcome {
     let tool = cluster.tool();
     wait_findings(&tool, &[]).await?;
     cluster.node(1).kill().await?;
-    wait_findings(&tool, &["at-risk", "node-down"]).await?;
+    wait_findings(&tool, &["node-down", "at-risk"]).await?;
     cluster.node(2).kill().await?;
     wait_findings(&tool, &["metadata-stopped", "partition-stopped", "node-down"]).await?;
     cluster.passed();

@@ -1,5 +1,7 @@
 //! The problems that `doctor` looks for.
 
+use std::cmp::Ordering;
+
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -16,13 +18,27 @@ pub(super) enum Severity {
 }
 
 /// A kind of problem.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Check {
     pub(super) severity: Severity,
     /// The name for scripts.
     pub(super) name: &'static str,
     pub(super) problem: &'static str,
     pub(super) advice: &'static str,
+}
+
+impl Ord for Check {
+    /// Nodes that are down are the first warning, because they cause most of the others.
+    fn cmp(&self, other: &Self) -> Ordering {
+        let key = |it: &Self| (it.severity, *it != NODE_DOWN, it.name, it.problem, it.advice);
+        key(self).cmp(&key(other))
+    }
+}
+
+impl PartialOrd for Check {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
 }
 
 pub(super) const METADATA_STOPPED: Check = Check {

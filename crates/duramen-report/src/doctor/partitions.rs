@@ -30,7 +30,10 @@ pub(super) fn check(nodes: &[SurveyedNode], earlier: &[SurveyedNode], findings: 
         nodes.iter().filter(|node| !node.is_down()).map(|node| (node.listed.node, node)).collect();
     let is_silent = |id| running.get(id).is_some_and(|node| node.report.is_none());
     let mut small = BTreeSet::new();
-    for ((topic, id), Partition { replicas, in_sync }) in merge(nodes, earlier) {
+    // A report shows only the first few lines, so internal topics come last.
+    let mut partitions: Vec<_> = merge(nodes, earlier).into_iter().collect();
+    partitions.sort_by_key(|((topic, _), _)| topic.starts_with('_'));
+    for ((topic, id), Partition { replicas, in_sync }) in partitions {
         let subject = || Subject::topic(topic, Some(id));
         // A running node without a report may be the leader.
         let is_unknown = in_sync.is_empty() && replicas.iter().any(is_silent);

@@ -158,6 +158,20 @@ fn thousands_of_partitions_give_a_short_report() {
 }
 
 #[test]
+fn dead_nodes_and_topics_of_users_come_first() {
+    let mut nodes = healthy(10);
+    for report in nodes.iter_mut().flat_map(|node| &mut node.report) {
+        let partitions = report.topics[0].1.clone();
+        report.topics.push(("__duramen_groups".into(), partitions));
+    }
+    stop(&mut nodes[2]);
+    let findings = diagnose(&nodes, &[], &[]);
+    assert_eq!(names(&findings), "node-down,at-risk");
+    let text = findings.text(5);
+    assert!(text.contains("t/0") && !text.contains("__duramen"), "{text}");
+}
+
+#[test]
 fn only_groups_with_members_can_be_stuck() {
     let group = |phase: &str, code: &str| {
         let reasons = vec![ReasonJson { code: code.into(), text: String::new() }];
