@@ -88,3 +88,15 @@ def test_connections_and_memory_have_metrics(one):
     wait_for(lambda: 2 <= gauge(one, 1, "connections") < gauge(one, 1, "connections_max"))
     kill(one, "reader")
     wait_for(lambda: 100_000 < gauge(one, 1, "memory_bytes") < gauge(one, 1, "memory_limit_bytes"))
+
+
+def test_printed_setup_command_works_and_a_misspelled_user_is_noted(tmp_path):
+    with Servers(tmp_path, 1) as servers:
+        servers.create_certificates()
+        servers.start(servers.ids)
+        printed = wait_for(lambda: re.search(r"duramen (user create .*setup-token)", servers.read("1.out")))[1]
+        assert f"--servers {servers.addresses(GRPC)}" in printed
+        subprocess.run([PROGRAM, *printed.split(), "--out", "admin.password"], cwd=tmp_path, env={}, check=True, timeout=PATIENCE)
+        for user in ["admn", "admin", "*"]:
+            said = notes(servers, f"acl add --for {user} --allow read --topic orders", ADMIN)
+            assert ("there is no user" in said) == (user == "admn")

@@ -4,11 +4,12 @@ use std::net::IpAddr;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args, Subcommand};
-use duramen_client::{Acl, AclDecision, AclOperation, AclTest, ResourceKind};
+use duramen_client::{Acl, AclDecision, AclOperation, AclTest, ResourceKind, SecurityAdmin};
 use duramen_command::confirm::ConfirmArgs;
 use duramen_command::connect::ClientArgs;
 use duramen_command::context::Context;
 use duramen_command::error::CliError;
+use duramen_command::limits::HINT_TIMEOUT;
 use duramen_command::{output, table};
 use serde_json::{Value, json};
 
@@ -174,6 +175,19 @@ fn word(name: &str) -> String {
     name.split('_').skip(2).collect::<Vec<_>>().join("-").to_lowercase()
 }
 
+/// Points out a possible typo. It is not an error, because tokens and certificates need no stored user.
+async fn note_unknown_user(security: &SecurityAdmin, name: &str) {
+    if name != "*"
+        && let Ok(Ok(users)) = tokio::time::timeout(HINT_TIMEOUT, security.list_users()).await
+        && users.iter().all(|user| user.name != name)
+    {
+        output::note(&format!(
+            "there is no user {name:?}; unless a token or certificate has this name, see: duramen \
+             user list"
+        ));
+    }
+}
+
 /// Runs the command.
 pub(crate) async fn run(command: AclCommand, context: Context) -> Result<(), CliError> {
     let connect =
@@ -181,7 +195,9 @@ pub(crate) async fn run(command: AclCommand, context: Context) -> Result<(), Cli
     match command {
         AclCommand::Add(args) => {
             args.scope.resource.reject_wildcard(args.prefixed)?;
-            connect(&args.scope.client).await?.add_acls(args.acls()).await?;
+            let security = connect(&args.scope.client).await?;
+            security.add_acls(args.acls()).await?;
+            note_unknown_user(&security, &args.scope.principal).await;
             print(&args.acls(), &context)
         }
         AclCommand::Remove { args, ask } => {

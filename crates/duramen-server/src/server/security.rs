@@ -8,8 +8,8 @@ use duramen_broker::{Broker, SecurityOptions};
 use duramen_command::error::CliError;
 use duramen_command::{output, private_file};
 use duramen_env::{Env, TaskHandle};
-use duramen_net::tls::{NodeTls, Plaintext};
-use duramen_report::shell::duramen;
+use duramen_net::tls::{CA_FILE, NodeTls, Plaintext};
+use duramen_report::shell::{Command, duramen};
 
 use super::config::ServerConfig;
 use super::jwks::Source;
@@ -67,7 +67,13 @@ impl Security {
         broker: &Arc<Broker>,
     ) -> Vec<TaskHandle<()>> {
         let Some(tls) = self.tls else { return Vec::new() };
-        let setup = offer_setup(env.clone(), Arc::clone(broker), config.dir.join(SETUP_TOKEN_FILE));
+        let mut create =
+            duramen("user create admin --admin").option("--servers", &config.advertise);
+        if let Some(dir) = &config.security.tls_dir {
+            create = create.option("--tls-ca", dir.join(CA_FILE).display());
+        }
+        let path = config.dir.join(SETUP_TOKEN_FILE);
+        let setup = offer_setup(env.clone(), Arc::clone(broker), path, create);
         let mut tasks = vec![
             env.tasks.critical("tls-watch", tls.watch()),
             env.tasks.critical("setup-token", setup),
@@ -86,7 +92,7 @@ impl Security {
 }
 
 /// Stores and prints a setup token if the cluster has no administrator. The token is never logged.
-async fn offer_setup(env: Env, broker: Arc<Broker>, path: PathBuf) {
+async fn offer_setup(env: Env, broker: Arc<Broker>, path: PathBuf, create: Command) {
     let token = broker.users().setup_token().await;
     let offer = move || {
         let Some(token) = token else {
@@ -97,7 +103,7 @@ async fn offer_setup(env: Env, broker: Arc<Broker>, path: PathBuf) {
         let (token, file) = (token.expose(), path.display());
         let stored = private_file::write(&path, &format!("{token}\n"));
         tracing::info!(%file, "the cluster has no administrator: create one with the setup token");
-        let create = duramen("user create admin --admin").option("--token-file", &file);
+        let create = create.option("--token-file", &file);
         stored.and(output::multiline(&format!(
             "The cluster has no administrator. This token creates the first one:\n  {token}\n\
              Run:\n  {create}"
