@@ -100,3 +100,13 @@ def test_printed_setup_command_works_and_a_misspelled_user_is_noted(tmp_path):
         for user in ["admn", "admin", "*"]:
             said = notes(servers, f"acl add --for {user} --allow read --topic orders", ADMIN)
             assert ("there is no user" in said) == (user == "admn")
+
+
+def test_consume_reads_a_range_of_time(one):
+    one.create_topic("days", "")
+    (one.home / "days").write_text("".join(f'{{"day":{day},"time":"2018-02-0{day}T00:00:00Z"}}\n' for day in [1, 2, 4, 3]))
+    one.run("produce days --file days --timestamp-field time", "")
+    read = one.run("consume days --since 2018-02-02 --until 2018-02-04", "")
+    assert [json.loads(it)["day"] for it in read.splitlines()] == [2, 3]
+    assert "--since is after --until" in one.run("consume days --since today --until yesterday", "", code=2)
+    assert "--group" in one.run("consume days --until now --group g", "", code=2)

@@ -25,7 +25,7 @@ Examples:
   duramen consume quakes --last 3 --json                   last three records of each partition
   duramen consume quakes --partition 2 --offset 100 --count 10
   duramen consume quakes -p 2 -o -5 -n 3 -f '%o %k %v'     options of rpk and kcat
-  duramen consume quakes --since 2018-02-01 --print-key
+  duramen consume quakes --since 2018-02-01 --until 2018-02-02 --print-key
   duramen consume quakes --offset last --follow --template '{time} {key}'
   duramen consume quakes orders --group billing --follow   share partitions with a group
   duramen consume --pattern 'quakes-.*' --group billing --idle-exit 10
@@ -57,6 +57,10 @@ pub struct ConsumeArgs {
     /// Read only records with this timestamp or a later one
     #[arg(long, value_name = "TIME", value_parser = values::time, conflicts_with = "last")]
     since: Option<TimeSpec>,
+    /// Read only records with an earlier timestamp
+    #[arg(long, value_name = "TIME", value_parser = values::time)]
+    #[arg(conflicts_with_all = ["group", "follow"])]
+    until: Option<TimeSpec>,
     /// Start this many records before the end of each partition
     #[arg(long, value_name = "N")]
     last: Option<u64>,
@@ -114,6 +118,10 @@ async fn consume(args: ConsumeArgs, context: Context) -> Result<(), CliError> {
     }
     let topic = args.only_topic()?;
     let since = args.since.map(|since| since.resolve(context.now()));
+    let until = args.until.map(|until| until.resolve(context.now()));
+    if since.zip(until).is_some_and(|(since, until)| since > until) {
+        return Err(CliError::Usage("--since is after --until".into()));
+    }
     let mut sink = Sink {
         renderer: args.render.renderer(context.json)?,
         left: args.count.unwrap_or(u64::MAX),
@@ -122,7 +130,8 @@ async fn consume(args: ConsumeArgs, context: Context) -> Result<(), CliError> {
     let client = args.client.connect(&context).await?;
     client.set_rack(args.rack.clone().unwrap_or_default());
     let mut signals = Signals::with_forced_exit(&context.env)?;
-    let options = signals.interruptible(args.options(&client.admin(), topic, since)).await?;
+    let mut options = signals.interruptible(args.options(&client.admin(), topic, since)).await?;
+    options.times.until = until;
     let outcome = match signals.interruptible(client.consumer(topic, options)).await {
         Ok(mut consumer) => pump(&mut consumer, &mut sink, &mut signals).await,
         Err(error) => Err(error),
