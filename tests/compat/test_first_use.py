@@ -110,3 +110,25 @@ def test_consume_reads_a_range_of_time(one):
     assert [json.loads(it)["day"] for it in read.splitlines()] == [2, 3]
     assert "--since is after --until" in one.run("consume days --since today --until yesterday", "", code=2)
     assert "--group" in one.run("consume days --until now --group g", "", code=2)
+
+
+def test_results_are_in_words(one):
+    assert one.run("topic create worded --partitions 6 --replicas 1", "").startswith("created worded: 6 partitions with 1 replica,")
+    assert re.search(r"max.compaction.lag.ms +unlimited", one.run("topic describe worded", ""))
+    wait_for(lambda: re.search(r"\d [MGT]B ", one.run("node list", "")))
+    address = f"{HOST}:{one.port(1, HTTP)}"
+    assert address in notes(one, f"health --http-listen {address}")
+
+
+@pytest.mark.parametrize(
+    "line, expected",
+    [
+        ("restore saved.tgz", "unpack it first"),
+        ("topic create kept --replicas 1 --config retention.hours=1", "did you mean retention.ms?"),
+        ("topic create kept --replicas 1 --config cleanup.policy=x", "rejected (INVALID_CONFIG)"),
+        ("group remove nobody member -y", "duramen group list"),
+    ],
+)
+def test_mistakes_are_named(one, line, expected):
+    (one.home / "saved.tgz").write_bytes(b"")
+    assert expected in one.run(line, "", code=1)

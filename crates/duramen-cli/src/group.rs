@@ -239,6 +239,9 @@ pub struct RemoveArgs {
     group: String,
     /// Member id or instance id
     member: String,
+    /// Has no effect, because this command does not ask for confirmation
+    #[arg(long = "yes", short = 'y')]
+    _yes: bool,
     #[command(flatten)]
     client: ClientArgs,
 }

@@ -8,6 +8,7 @@ use duramen_command::context::Context;
 use duramen_command::error::CliError;
 use duramen_command::{output, table};
 use duramen_report::numbers;
+use indicatif::DecimalBytes;
 use serde_json::{Value, json};
 
 use crate::limits;
@@ -98,16 +99,16 @@ fn row((node, load): (&NodeDescription, Option<&NodeLoad>)) -> Vec<String> {
         (node.leaving, "leaving"),
         (node.disk_full, "full"),
     ];
-    let number = |of: fn(&NodeLoad) -> u64| table::or_dash(load.map(of).map(numbers::grouped));
+    let size = |of: fn(&NodeLoad) -> u64| table::or_dash(load.map(of).map(DecimalBytes));
     vec![
         node.id.to_string(),
         table::list(states.iter().filter(|(holds, _)| *holds).map(|(_, word)| word)),
         table::or_dash(Some(&node.rack).filter(|rack| !rack.is_empty())),
-        number(|load| load.leaders),
+        table::or_dash(load.map(|load| numbers::grouped(load.leaders))),
         numbers::grouped(node.replicas.into()),
-        number(|load| load.bytes),
-        number(|load| load.bytes_per_second),
-        number(|load| load.free_bytes),
+        size(|load| load.bytes),
+        size(|load| load.bytes_per_second),
+        size(|load| load.free_bytes),
         node.address.clone(),
     ]
 }

@@ -18,6 +18,7 @@ use duramen_command::direct::DirectAdmin;
 use duramen_command::error::CliError;
 use duramen_command::{output, table};
 use duramen_proto::v1;
+use duramen_report::numbers;
 use duramen_report::objects::{ConfigJson, PartitionJson, TopicJson};
 use futures::future::join_all;
 
@@ -186,8 +187,14 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), CliError> {
         return output::json(&topic_json(described));
     }
     let TopicDescription { name, id, replication_factor, partitions, .. } = described;
-    let count = partitions.len();
-    output::line(&format!("{verb} {name}: {count} x {replication_factor}, id {id}"))
+    let layout = layout(partitions.len(), replication_factor);
+    output::line(&format!("{verb} {name}: {layout}, id {id}"))
+}
+
+/// Describes the numbers of partitions and replicas.
+fn layout(partitions: usize, replicas: u32) -> String {
+    let partitions = numbers::count(partitions as u64, "partition");
+    format!("{partitions} with {}", numbers::count(replicas.into(), "replica"))
 }
 
 async fn list(args: &ListArgs, context: &Context) -> Result<(), CliError> {
@@ -312,8 +319,8 @@ fn merge_leader_view(known: &mut PartitionDescription, node: NodeId, told: v1::P
 
 fn print(topic: &TopicDescription, problems: &Problems) -> Result<(), CliError> {
     let TopicDescription { name, id, replication_factor, partitions, config } = topic;
-    let count = partitions.len();
-    output::line(&format!("{name}: {count} x {replication_factor}, id {id}\n"))?;
+    let layout = layout(partitions.len(), *replication_factor);
+    output::line(&format!("{name}: {layout}, id {id}\n"))?;
     let rows = partitions.iter().map(|partition| {
         vec![
             partition.id.to_string(),
@@ -347,7 +354,9 @@ fn print(topic: &TopicDescription, problems: &Problems) -> Result<(), CliError> 
     }
     let rows = config.iter().map(|entry| {
         let origin = origin(&entry.name, entry.explicit.then_some("topic"));
-        vec![entry.name.clone(), entry.value.clone(), origin.into()]
+        let is_unlimited = entry.value.parse::<i64>() == Ok(i64::MAX);
+        let value = if is_unlimited { "unlimited".to_owned() } else { entry.value.clone() };
+        vec![entry.name.clone(), value, origin.into()]
     });
     table::print(&["KEY", "VALUE", "SET BY"], rows.collect())
 }

@@ -27,6 +27,11 @@ pub enum ErrorKind {
     Closed,
 }
 
+/// Returns the name of a code as the documentation lists it.
+fn code_name(code: ErrorCode) -> &'static str {
+    code.as_str_name().trim_start_matches("ERROR_CODE_")
+}
+
 /// The reason why a call, a delivery or a read failed. Cheap to clone, because one cause may fail
 /// many records. Its text includes its causes.
 #[derive(Clone, Debug, Error)]
@@ -41,7 +46,7 @@ pub enum ClientError {
         rule: &'static str,
     },
     /// A node rejected the request. The code gives the reason, the message explains it.
-    #[error("rejected ({}): {message}", code.as_str_name())]
+    #[error("rejected ({}): {message}", code_name(*code))]
     Refused {
         /// The reason.
         code: ErrorCode,
@@ -153,7 +158,7 @@ pub enum ClientError {
     /// before, so it may or may not be stored.
     #[error(
         "producer state of {topic}-{partition} was lost on the server ({})",
-        code.as_str_name()
+        code_name(*code)
     )]
     SequenceLost {
         /// The topic.
@@ -209,7 +214,7 @@ pub enum ClientError {
     },
     /// The consumer has lost its membership or this partition. Uncommitted records are read again
     /// by the partition's next consumer.
-    #[error("membership or partition in group {group} was lost ({})", code.as_str_name())]
+    #[error("membership or partition in group {group} was lost ({})", code_name(*code))]
     GroupFenced {
         /// The group.
         group: Arc<str>,

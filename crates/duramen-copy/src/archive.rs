@@ -62,6 +62,10 @@ impl Archive {
             )));
         } else if std::fs::exists(location).is_ok_and(|exists| !exists) {
             return Err(CliError::Failed(format!("there is no directory {location}")));
+        } else if Path::new(location).is_file() {
+            return Err(CliError::Failed(format!(
+                "{location} is a file, but a backup is a directory; if it is packed, unpack it first"
+            )));
         } else {
             let files = LocalFileSystem::new_with_prefix(location).map_err(failed)?;
             (Box::new(files.with_fsync(true)), Some(location.into()))

@@ -254,9 +254,10 @@ impl fmt::Display for Named<'_> {
             }
             R::Stalled { partition, holder, committed, lag, for_ms } => write!(
                 f,
-                "{holder} holds {}, which has stayed at {committed} for {}, {lag} records behind",
+                "{holder} holds {}, which has stayed at {committed} for {}, {} behind",
                 self.partition(*partition),
-                Span(*for_ms)
+                Span(*for_ms),
+                records(*lag)
             ),
             R::BelowLogStart { partition, committed, log_start } => write!(
                 f,
@@ -274,10 +275,15 @@ impl fmt::Display for Named<'_> {
             R::Reading { partition, holder, lag, committed_ago_ms } => {
                 let (partition, ago) = (self.partition(*partition), Span(*committed_ago_ms));
                 write!(f, "{holder} reads {partition}, committed {ago} ago")?;
-                lag.iter().try_for_each(|lag| write!(f, ", {lag} records behind"))
+                lag.iter().try_for_each(|lag| write!(f, ", {} behind", records(*lag)))
             }
         }
     }
+}
+
+/// Formats a number of records.
+fn records(count: u64) -> String {
+    if count == 1 { "1 record".to_owned() } else { format!("{count} records") }
 }
 
 /// Formats a duration in milliseconds.
@@ -286,8 +292,8 @@ struct Span(u64);
 impl fmt::Display for Span {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
-            ms @ 0..10_000 => write!(f, "{ms} ms"),
-            ms @ 10_000..120_000 => write!(f, "{} s", ms / 1_000),
+            ms @ 0..1_000 => write!(f, "{ms} ms"),
+            ms @ 1_000..120_000 => write!(f, "{} s", ms / 1_000),
             ms @ 120_000..7_200_000 => write!(f, "{} min", ms / 60_000),
             ms @ 7_200_000..172_800_000 => write!(f, "{} h", ms / 3_600_000),
             ms => write!(f, "{} d", ms / 86_400_000),

@@ -224,6 +224,13 @@ impl ConfigKey {
         if let Some(key) = Self::ALL.into_iter().find(|key| key.name() == name) {
             return Ok(key);
         }
+        if matches!(name.strip_prefix("retention."), Some("seconds" | "minutes" | "hours" | "days"))
+        {
+            return Err(ConfigError::UnknownKey {
+                key: name.into(),
+                nearest: Some(Self::RetentionMs),
+            });
+        }
         let distance = |key: &Self| strsim::damerau_levenshtein(key.name(), name);
         let nearest = Self::ALL.into_iter().min_by_key(distance);
         // If more than a third of the letters differ, it is probably not a typo.

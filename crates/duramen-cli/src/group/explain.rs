@@ -91,7 +91,7 @@ fn lines(group: &GroupDescription, causes: &[Cause]) -> Vec<String> {
     if causes.is_empty() {
         let what = match group.lag_records {
             0 => "all records are read".to_owned(),
-            behind => format!("{behind} records behind and reading"),
+            behind => format!("{} behind and reading", super::count(behind, "record")),
         };
         return vec![format!("{name} is {}: no problem; {what}", phase(group.phase))];
     }

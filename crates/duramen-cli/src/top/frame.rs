@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use duramen_command::table::{self, or_dash};
 use duramen_proto::v1::PartitionReport;
 use duramen_report::numbers::{float, grouped, grouped_rate};
-use indicatif::HumanBytes;
+use indicatif::DecimalBytes;
 use serde::Serialize;
 
 use crate::survey::{SurveyedGroups, SurveyedNode};
@@ -76,7 +76,7 @@ impl Load {
             grouped_rate(self.records_in_per_s),
             format!("{:.2}", self.bytes_in_per_s / 1e6),
             format!("{:.2}", self.bytes_out_per_s / 1e6),
-            HumanBytes(self.bytes).to_string(),
+            DecimalBytes(self.bytes).to_string(),
         ]
     }
 }
@@ -118,7 +118,7 @@ impl NodeRow {
     fn cells(&self) -> Vec<String> {
         let load = self.load.as_ref().map_or(vec!["-".into(); Load::HEADER.len()], Load::cells);
         let sync = or_dash(self.sync_p99_us.map(|us| format!("{:.0}ms", float(us) / 1e3)));
-        let disk = vec![or_dash(self.disk_free_bytes.map(HumanBytes)), sync];
+        let disk = vec![or_dash(self.disk_free_bytes.map(DecimalBytes)), sync];
         [vec![self.node.to_string(), self.state.into()], load, disk].concat()
     }
 }

@@ -92,7 +92,7 @@ fn reason_for_a_partition_that_is_not_released_yet() {
     };
     assert_eq!(reason, expected);
     let text = reason.to_string();
-    let says = "waits for a to release it, for 1000 ms now, then b gets it; a is removed in 9000";
+    let says = "waits for a to release it, for 1 s now, then b gets it; a is removed in 9 s";
     assert!(text.contains(says), "{text}");
     assert!(explainer.group(&name()).contains(&expected));
     assert_eq!(explainer.partitions(&name()).len(), 4);

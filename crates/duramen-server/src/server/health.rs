@@ -98,6 +98,7 @@ pub(crate) async fn run(args: HealthArgs, context: Context) -> Result<(), CliErr
         let is_healthy = problem.is_none();
         output::json(&serde_json::json!({ state: is_healthy, "reason": problem }))?;
     } else if problem.is_none() {
+        output::note(&format!("checked the node at {address}"));
         output::line(state)?;
     }
     problem.map_or(Ok(()), |reason| Err(CliError::Failed(reason)))
