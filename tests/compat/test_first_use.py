@@ -108,6 +108,8 @@ def test_consume_reads_a_range_of_time(one):
     one.run("produce days --file days --timestamp-field time", "")
     read = one.run("consume days --since 2018-02-02 --until 2018-02-04", "")
     assert [json.loads(it)["day"] for it in read.splitlines()] == [2, 3]
+    one.create_topic("day", "")
+    assert one.run("replay days --until 2018-02-02 --to day --state replayed", "").startswith("1 record from")
     assert "--since is after --until" in one.run("consume days --since today --until yesterday", "", code=2)
     assert "--group" in one.run("consume days --until now --group g", "", code=2)
 

@@ -157,8 +157,8 @@ impl Summary {
             found => format!(", {} had been written before", numbers::grouped(found)),
         };
         format!(
-            "{} records from {} into {} in {:.2} s ({} records/s){found}",
-            numbers::grouped(self.written),
+            "{} from {} into {} in {:.2} s ({} records/s){found}",
+            numbers::count(self.written, "record"),
             self.from,
             self.to,
             self.seconds,
