@@ -241,6 +241,7 @@ fn defaults_are_the_released_ones() {
         ("client_memory_bytes", "134217728"),
         ("exclusive_queue_bytes", "268435456"),
         ("connection_memory_bytes", "8388608"),
+        ("push_hosts", "pushhosts([])"),
         ("http_access", "local"),
         ("http_hosts", r#"["127.0.0.1", "127.0.0.1"]"#),
     ]);

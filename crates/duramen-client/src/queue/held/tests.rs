@@ -168,7 +168,7 @@ fn invalid_and_oversized_outputs_fail_only_their_own_messages() {
         retried.extend(retries.map(|it| (it.receipt[0], it.error.contains("missing"))));
         rig.answer(&lane, 0, &vec![SettleResult::Accepted; sent.len()]);
     }
-    assert_eq!(retried, [(7, false), (3, true), (13, true)]);
+    assert_eq!(retried, [(3, true), (7, false), (13, true)]);
     assert_eq!(rig.held.counts, WorkCounts { done: 17, retried: 3, ..WorkCounts::default() });
 }
 
