@@ -16,7 +16,7 @@ from secured import PATIENCE, PROGRAM, Servers, password_login, wait_for
 BOM = "\ufeff".encode()
 LINES = '{"id":"007","note":"é, \\"x\\""}\n{"id":"2","note":"a\\nb"}\n'
 TABLE = 'id,note\n007,"é, ""x"""\n2,"a\nb"\n'
-RECORDS = list(zip(["007", "2"], LINES.splitlines()))
+RECORDS = list(zip(["007", "2"], LINES.splitlines(), strict=True))
 OBJECTS = [json.loads(it) for it in LINES.splitlines()]
 
 
@@ -80,6 +80,8 @@ def test_every_way_to_save_a_file_gives_the_same_records(shell):
         ("--raw -k k", BOM + b"a\r\n", [("k", "\ufeffa\r")], ""),
         ("", b"[\n1]", [(None, "["), (None, "1]")], "--format array"),
         ("", b"a;b\n1;2\n", [(None, "a;b"), (None, "1;2")], "--format csv"),
+        ("--format csv", BOM + b'a,b\r\n1,"x\r\ny"\r\n', [(None, r'{"a":"1","b":"x\r\ny"}')], ""),
+        ("", b"\x10\x04 \0", [(None, "\x10\x04 \0")], "NUL bytes"),
         ("--format array", b'[1.10, "a ]", [2]]', [(None, "1.10"), (None, '"a ]"'), (None, "[2]")], ""),
         ("--key-field /0", b"[1,2]\n[3]\n", [("1", "[1,2]"), ("3", "[3]")], ""),
         ("--format csv --separator :", b"a:b\n1,5:2\n", [(None, '{"a":"1,5","b":"2"}')], ""),
@@ -98,6 +100,15 @@ def test_unreadable_input_names_its_cause_and_stores_nothing(shell):
         ("--key-field id", b'{"a":1}', 'the fields are ["a"]'),
         ("--timestamp-field t", b'{"t":"02/03/2018"}', "2018-03-02T00:00:00.000Z or 2018-02-03"),
         ("--format csv", b'a,b\n1,"2\n3,4\n', "line 2 of the CSV: a quote is not closed"),
+        ("--format csv", b'a,b\n1,"x\n2,y\n3,"z"\n', "line 2 of the CSV: text follows a closing quote"),
+        ("--format csv", b'a, b\n1, "x"\n', "a space precedes"),
+        ("--key-field id", b"id=1,name=x\n", "not JSON"),
+        ("--format json", b"```json\n", "code fence"),
+        ("--format json", b"// orders\n", "comment"),
+        ("--format json", b'{"a":NaN}', "null for NaN"),
+        ("--format json", b'{"a":1,}', "comma after the last"),
+        ("--key-field id", b"Orders\nid,a\n1,2\n", "remove titles"),
+        ("", b"BZh11AY&SYabc", "bzip2"),
         ("--format csv", b"a,b\n1\n", '"b" is missing'),
         ("--format csv", b"a,a\n1,2\n", "name each column once"),
         ("--format csv", b"Orders\na;b\n", "the first line must name"),
@@ -114,14 +125,19 @@ def test_unreadable_input_names_its_cause_and_stores_nothing(shell):
 
 
 def test_numbers_keep_their_digits_and_times_their_meaning(shell):
-    times = ["1700000000", "1700000000000.0", "1700000000000000", '"2023-11-14 22:13:20 UTC"', "20231114"]
+    times = ["1700000000", "1700000000650.0", "1700000000650000", '"2023-11-14 22:13:20 UTC"', "20231114"]
+    expected = [1_700_000_000_000 + it for it in (0, 650, 650, 0)] + [1_699_920_000_000]
     ids = [f"9876543210987654321{it}" for it in range(4)] + ["1.10"]
-    shell.run("produce T --key-field id --timestamp-field t", "".join(f'{{"id":{id},"t":{t}}}\n' for id, t in zip(ids, times)).encode())
+    shell.run("produce T --key-field id --timestamp-field t", "".join(f'{{"id":{id},"t":{t}}}\n' for id, t in zip(ids, times, strict=True)).encode())
     assert '"1700000000" is read as seconds since 1970: 2023-11-14T22:13:20.000Z' in shell.notes
-    assert [(it["key"], it["timestamp"]) for it in shell.records()] == list(zip(ids, [1_700_000_000_000] * 4 + [1_699_920_000_000]))
+    assert [(it["key"], it["timestamp"]) for it in shell.records()] == list(zip(ids, expected, strict=True))
     assert [len(shell.records(f"--since {it}")) for it in ["20231114", "20231115", "1700000001", "yesterday"]] == [5, 0, 0, 0]
-    for line in ["consume T --since 2018", "replay T --since 1h --until 2h", "produce T --deliver-at 1h"]:
+    for line in ["consume T --since 2018", "replay T --since 1h --until 2h", "produce T --deliver-at 1h", "quota set --for a --produce-bytes 1Mb/s"]:
         shell.run(line, code=2)
+    shell.run("produce T --timestamp-field t --timestamp-millis", b'{"t":1700000000}')
+    assert shell.records()[-1]["timestamp"] == 1_700_000_000
+    shell.run("produce T --timestamp-field t", b'{"t":-14182940}')
+    assert "milliseconds before 1970" in shell.notes
     due = int(time.time()) + 86_400
     shell.run(f"produce T --deliver-at {due}", b"later")
     assert shell.records()[-1]["headers"] == [["deliver-at", f"{due}000"]]
@@ -150,18 +166,20 @@ def test_lower_retention_asks_on_a_terminal(shell):
     assert b"older than 7 days will be deleted: by their timestamps, 1 of 2 records" in os.read(keyboard, 4096)
 
 
-def test_offsets_with_a_mark_are_imported_and_a_misspelled_topic_is_named(shell):
+def test_offsets_with_a_mark_are_imported_and_a_misspelled_topic_is_named(shell, tmp_path):
     offsets = [{"topic": it, "partition": 0, "offset": 0} for it in [shell.topic, "misspelled"]]
-    assert b"reset 1 partition" in shell.run("group import T -", BOM + json.dumps({"group": "g", "offsets": offsets}).encode())
-    assert "misspelled" in shell.notes
+    (tmp_path / "saved").write_text(json.dumps({"group": "g", "offsets": offsets[:1]}), "utf-8-sig")
+    assert b"reset 1 partition" in shell.run(f"group import T {tmp_path}/saved")
+    shell.run("group import T -", BOM + json.dumps({"group": "g", "offsets": offsets}).encode())
+    assert "misspelled" in shell.notes and "check its spelling" in shell.notes
 
 
-def test_secrets_and_configuration_come_from_windows(tmp_path):
+def test_secrets_and_configuration_accept_bom_and_utf16(tmp_path):
     (tmp_path / "node.toml").write_text('disk_reserve_bytes = "256MiB"\r\n', "utf-16")
     with Servers(tmp_path, 1, "--config node.toml") as servers:
         servers.create_certificates()
-        for file in [tmp_path / "certs/node-1/node.pem"]:
-            file.write_bytes(BOM + file.read_bytes())
+        file = tmp_path / "certs/node-1/node.pem"
+        file.write_bytes(BOM + file.read_bytes())
         servers.start(servers.ids)
         servers.create_administrator()
         (tmp_path / "ca.pem").write_text(servers.read("ca.pem"), "utf-16")
@@ -176,7 +194,7 @@ def test_secrets_and_configuration_come_from_windows(tmp_path):
 @pytest.mark.parametrize(("existing", "expected"), [("home", "home/data"), ("~/data", "~/data")])
 def test_home_directory_is_expanded_unless_the_literal_one_exists(tmp_path, existing, expected):
     (tmp_path / existing).mkdir(parents=True)
-    (tmp_path / "node.toml").write_text('dir = "~/data"')
+    (tmp_path / "node.toml").write_text('dir = "~/data"', "utf-8-sig")
     address = Servers(tmp_path, 1).addresses(0)
     line = f"server --id 1 --config node.toml --listen {address} --seed {address} --exit-with-stdin"
     with subprocess.Popen([PROGRAM, *line.split()], cwd=tmp_path, env={"HOME": tmp_path / "home"}, stdin=subprocess.PIPE):

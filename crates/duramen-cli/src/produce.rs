@@ -4,6 +4,7 @@ mod field;
 mod json_values;
 mod lines;
 mod parse;
+mod quotes;
 mod saved;
 mod source;
 mod table;
@@ -77,6 +78,9 @@ pub struct ProduceArgs {
     /// Field or column to use as the timestamp: a date, or a number since 1970
     #[arg(long, value_name = "FIELD")]
     timestamp_field: Option<String>,
+    /// Read every whole number in that field as milliseconds, whatever its length
+    #[arg(long, requires = "timestamp_field")]
+    timestamp_millis: bool,
     /// Use the text before this separator as the key; only for lines that are not JSON
     #[arg(long, short = 'K', value_name = "TEXT")]
     #[arg(conflicts_with_all = ["key_field", "timestamp_field"])]
@@ -200,7 +204,7 @@ impl ProduceArgs {
         let format = match self.format {
             Some(LineFormat::Lines | LineFormat::Records) if has_fields => {
                 return Err(CliError::Usage(
-                    "--key-field and --timestamp-field need --format json".into(),
+                    "--key-field and --timestamp-field need --format json, array or csv".into(),
                 ));
             }
             Some(format) if format != LineFormat::Lines && self.key_separator.is_some() => {
@@ -243,7 +247,7 @@ impl ProduceArgs {
                 Layout::Plain => Returns::Reported,
                 _ => Returns::Removed,
             },
-            explained: Vec::new(),
+            times: field::Times { are_millis: self.timestamp_millis, explained: Vec::new() },
             headers: headers.chain(self.queue_headers(now)?).collect(),
             partition: self.partition.map(PartitionId::new),
         })

@@ -131,6 +131,9 @@ fn print(quotas: &[Quota], context: &Context) -> Result<(), CliError> {
 }
 
 fn parse_rate(text: &str) -> Result<u64, &'static str> {
+    if text.ends_with("b/s") {
+        return Err("b can mean bits or bytes: give the rate in bytes, as in 10MB/s");
+    }
     Some(duramen_types::parse_size(text.trim_end_matches("/s"))?)
         .filter(|it| *it > 0)
         .ok_or("must be positive")

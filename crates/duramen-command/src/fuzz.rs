@@ -34,7 +34,8 @@ pub const DECODERS: &[Decoder] = &[
         run: |bytes| verdict(crate::input::text(bytes, 4_096).is_ok()),
         seeds: || vec![b"\xff\xfea\0\x3d\xd8\0\xde".to_vec(), b"\xef\xbb\xbfa".to_vec()],
         seal: None,
-        memory: MemoryLimit::MESSAGES,
+        // Three layers with their buffers and what they have peeked at, and the window of gzip.
+        memory: MemoryLimit { base: 8 * crate::limits::INPUT_BYTES, per_byte: 16 },
     },
     Decoder {
         name: "size",

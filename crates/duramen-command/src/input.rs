@@ -24,7 +24,7 @@ enum Wrapping {
     Foreign(&'static str),
 }
 
-const MARKS: [(&[u8], Wrapping); 12] = [
+const MARKS: [(&[u8], Wrapping); 13] = [
     (b"\x1f\x8b\x08", Wrapping::Gzip),
     (b"\x28\xb5\x2f\xfd", Wrapping::Zstd),
     (b"\xef\xbb\xbf", Wrapping::Utf8),
@@ -38,7 +38,8 @@ const MARKS: [(&[u8], Wrapping); 12] = [
     ),
     (b"\xd0\xcf\x11\xe0", Wrapping::Foreign("a spreadsheet or a document: save it as CSV")),
     (b"\xfd7zXZ", Wrapping::Foreign("compressed with xz: pipe it through xzcat")),
-    (b"BZh91AY&SY", Wrapping::Foreign("compressed with bzip2: pipe it through bzcat")),
+    (b"\x50\x2a\x4d\x18", Wrapping::Zstd),
+    (b"\x04\x22\x4d\x18", Wrapping::Foreign("compressed with LZ4: pipe it through lz4cat")),
     (b"PAR1\x15", Wrapping::Foreign("a Parquet file: export it as JSON Lines")),
 ];
 
@@ -105,6 +106,9 @@ pub fn decode<'a>(source: impl Read + 'a) -> io::Result<Input<'a>> {
 fn unmarked(start: &[u8]) -> Option<Wrapping> {
     if start.get(257..262) == Some(b"ustar") && start[..257].contains(&0) {
         return Some(Wrapping::Foreign("a tar archive: unpack it"));
+    }
+    if start.starts_with(b"BZh") && start.get(4..10) == Some(b"1AY&SY") {
+        return Some(Wrapping::Foreign("compressed with bzip2: pipe it through bzcat"));
     }
     let (pairs, _) = start.get(..8)?.as_chunks();
     let orders: [fn([u8; 2]) -> u16; 2] = [u16::from_le_bytes, u16::from_be_bytes];

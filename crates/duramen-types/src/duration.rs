@@ -18,26 +18,27 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
                 "it can mean {first}h {second}m or {first}m {second}s: write one of these"
             ));
         }
-        parse_stored_duration(&respell(text)).map_err(|_| error.to_string())
+        parse_stored_duration(&respell(text)?).map_err(|_| error.to_string())
     })
 }
 
-fn respell(text: &str) -> String {
-    let text = text.trim().to_lowercase();
-    if let [hours, minutes, seconds] = text.split(':').collect::<Vec<_>>()[..] {
-        return format!("{hours}h {minutes}m {seconds}s");
+fn respell(typed: &str) -> Result<String, &'static str> {
+    let text = typed.trim().to_lowercase();
+    if let [start, minutes, seconds] = text.split(':').collect::<Vec<_>>()[..] {
+        // In .NET, a point follows the days.
+        return Ok(format!("{}h {minutes}m {seconds}s", start.replace('.', "d ")));
     }
-    match text.strip_prefix('p').map(|iso| iso.split_once('t').unwrap_or((iso, ""))) {
-        Some((days, clock)) => format!("{}{clock}", days.replace('m', "M")),
-        // Beside years or days, a capital M can be either months or minutes.
-        None if text.contains(['y', 'd'])
-            && text.split(|it: char| !it.is_alphabetic()).any(|it| it == "m")
-            && !text.contains('h') =>
-        {
-            String::new()
-        }
-        None => text.replace(", ", " ").replace(" and ", " "),
+    if let Some(iso) = text.strip_prefix('p') {
+        let (days, clock) = iso.split_once('t').unwrap_or((iso, ""));
+        return Ok(format!("{}{clock}", days.replace('m', "M")));
     }
+    let units: Vec<_> = typed.split(|it: char| !it.is_alphabetic()).collect();
+    let has_unit =
+        |letters: &str| units.iter().any(|it| it.starts_with(|first| letters.contains(first)));
+    if units.contains(&"M") && has_unit("yYwWdD") && !has_unit("hH") {
+        return Err("M can mean months or minutes: write months or min");
+    }
+    Ok(text.replace(", ", " ").replace(" and ", " "))
 }
 
 /// Says how a duration was understood, if its spelling is unusual or misleading.
@@ -100,6 +101,7 @@ mod tests {
             "5",
             "1s 0",
             "é",
+            "6M 2W",
             "18446744073709551s 616ms",
             "18446744073709551615s1000ms",
             "18446744073709551615s 1000.0000001ms",
@@ -114,6 +116,8 @@ mod tests {
         for (text, words) in [
             ("1H", "1 hour"),
             ("7D", "7 days"),
+            ("7.00:00:00", "7 days"),
+            ("5m and 30s", "5.5 minutes"),
             ("1H30M", "1.5 hours"),
             ("PT3.6S", "3.6 seconds"),
             ("P1DT12H", "1.5 days"),

@@ -13,6 +13,14 @@ use super::parse::LineError;
 /// The names that an error lists.
 const LISTED_FIELDS: usize = 20;
 
+/// How the times of an input are read.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Times {
+    pub(super) are_millis: bool,
+    /// The spellings that have had a note.
+    pub(super) explained: Vec<Option<&'static str>>,
+}
+
 pub(super) fn key(json: &RawValue, field: &str) -> Result<Option<Bytes>, LineError> {
     let value = find(json, field)?;
     if value.get().starts_with(['[', '{']) {
@@ -25,10 +33,13 @@ pub(super) fn key(json: &RawValue, field: &str) -> Result<Option<Bytes>, LineErr
 pub(super) fn timestamp(
     json: &RawValue,
     field: &str,
-    explained: &mut Vec<Option<&'static str>>,
+    Times { are_millis, explained }: &mut Times,
 ) -> Result<Option<Timestamp>, LineError> {
     let value = find(json, field)?;
     let Some(text) = text(value)? else { return Ok(None) };
+    if *are_millis && let Ok(millis) = text.parse() {
+        return Ok(Some(Timestamp::from_millis(millis)));
+    }
     let reading = Reading::parse(&text).map_err(|problem| LineError::NoTime {
         field: field.to_owned(),
         found: value.get().to_owned(),

@@ -20,7 +20,7 @@ pub(crate) enum LineFormat {
     Records,
     /// One JSON array; each element is a record.
     Array,
-    /// A header and rows; each row becomes a JSON object of texts.
+    /// A header and rows; each row becomes a JSON object of strings.
     #[value(alias = "tsv")]
     Csv,
 }
@@ -39,6 +39,8 @@ pub(super) enum Returns {
 pub(crate) enum LineError {
     #[error("not JSON: {0}")]
     NotJson(#[from] serde_json::Error),
+    #[error("not JSON: {0}")]
+    Foreign(&'static str),
     #[error("not a record as `consume --json` prints it: {0}")]
     NotRecord(serde_json::Error),
     #[error("{NOT_UTF8}")]
@@ -65,8 +67,7 @@ pub(crate) struct LineParser {
     pub(super) headers: Vec<RecordHeader>,
     pub(super) partition: Option<PartitionId>,
     pub(super) returns: Returns,
-    /// The spellings of timestamps that the user has been told about.
-    pub(super) explained: Vec<Option<&'static str>>,
+    pub(super) times: field::Times,
 }
 
 impl LineParser {
@@ -97,12 +98,13 @@ impl LineParser {
             }
             LineFormat::Json | LineFormat::Array | LineFormat::Csv => {
                 let json =
-                    serde_json::from_str(str::from_utf8(&line).map_err(|_| LineError::NotText)?)?;
+                    serde_json::from_str(str::from_utf8(&line).map_err(|_| LineError::NotText)?)
+                        .map_err(|error| not_json(&line, error))?;
                 if let Some(field) = &self.key_field {
                     record.key = field::key(json, field)?;
                 }
                 if let Some(field) = &self.timestamp_field {
-                    record.timestamp = field::timestamp(json, field, &mut self.explained)?;
+                    record.timestamp = field::timestamp(json, field, &mut self.times)?;
                 }
                 record.value = Some(line);
             }
@@ -147,7 +149,7 @@ pub(crate) fn fuzz(line: &Bytes) -> bool {
         headers: vec![],
         partition: None,
         returns: Returns::Removed,
-        explained: Vec::new(),
+        times: field::Times::default(),
     };
     let fields = [None, Some("id"), Some("/in/k")];
     let parsers = fields
@@ -161,8 +163,27 @@ pub(crate) fn fuzz(line: &Bytes) -> bool {
         > 1
 }
 
+/// Names the usual mistakes, for which the parser only says what it has expected.
+fn not_json(line: &[u8], error: serde_json::Error) -> LineError {
+    let (before, rest) = line.split_at(error.column().saturating_sub(1).min(line.len()));
+    LineError::Foreign(match (before.trim_ascii(), rest) {
+        _ if !error.is_syntax() => return error.into(),
+        (_, [b'`', ..]) => "remove the code fence of Markdown",
+        (_, [b'#' | b'/', ..]) => "remove the comment",
+        ([.., b','], [b'}' | b']', ..]) => "remove the comma after the last item",
+        (_, [b'N', b'a', b'N', ..] | [b'I', b'n', b'f', b'i', ..]) => {
+            "write null for NaN and Infinity"
+        }
+        (_, [b'\'', ..]) => "strings need double quotes",
+        ([], _) => "it is plain text; remove titles and notes above the data",
+        _ => return error.into(),
+    })
+}
+
 #[cfg(test)]
 mod tests {
+    use duramen_client::Timestamp;
+
     use super::*;
 
     const LINE: &str = r#" {"id":"uw61","n":7,"time":1517363399650,"at":"2018-01-31T01:49:59.650Z","no":null,"in":{"k":"deep"}} "#;
@@ -178,7 +199,7 @@ mod tests {
             headers: vec![],
             partition: None,
             returns: Returns::Removed,
-            explained: Vec::new(),
+            times: field::Times::default(),
         }
     }
 

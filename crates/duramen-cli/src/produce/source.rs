@@ -61,6 +61,9 @@ impl Layout {
                 return Ok(Self::Table(None));
             }
             Self::Lines if has_only_returns => return Err(io::Error::other(ONLY_RETURNS)),
+            Self::Plain | Self::Lines if first.contains(&0) => {
+                "the input has NUL bytes, so it may not be UTF-8 text; for binary lines, use --raw"
+            }
             Self::Plain if has_only_returns => ONLY_RETURNS,
             Self::Plain | Self::Json { .. }
                 if is_array && (is_indented || first[1..].trim_ascii_start().starts_with(b"{")) =>
@@ -99,7 +102,11 @@ impl Source {
             let converted = open(file, wanted).and_then(|(mut input, layout)| {
                 match *found.get_or_init(|| layout) {
                     Layout::Values => json_values::to_lines(input, Sink(&sender)),
-                    Layout::Table(separator) => table::to_lines(input, separator, Sink(&sender)),
+                    Layout::Table(separator) => {
+let (has_rows, is_guess) = (table::to_lines(input, separator, Sink(&sender))?, layout != wanted);
+if is_guess && !has_rows { return Err(io::Error::other("its only line is not JSON; for a CSV header without rows, use --format csv")); }
+Ok(())
+}
                     _ => io::copy(
                         &mut io::BufReader::with_capacity(INPUT_BYTES, &mut input),
                         &mut Sink(&sender),

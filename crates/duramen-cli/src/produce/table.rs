@@ -8,12 +8,10 @@ use duramen_command::input::{self, Input, NOT_UTF8};
 use serde::Serializer as _;
 
 use super::RECORD_BYTES_MAX;
+use super::quotes::CheckedQuotes;
 
-/// Names contain the later ones more often, so an earlier one wins a tie.
+/// In order of preference; column names often contain commas.
 const SEPARATORS: [u8; 4] = *b"\t;|,";
-
-/// Follows the input. The parser accepts a quote that is never closed, which then includes this.
-const END: &str = "\n\0end";
 
 const NEEDS_HEADER: &str = "the first line must name each column once";
 
@@ -44,7 +42,7 @@ fn first_line(start: &[u8]) -> &[u8] {
 }
 
 struct Rows<'a> {
-    reader: Reader<io::Take<Input<'a>>>,
+    reader: Reader<io::Take<CheckedQuotes<'a>>>,
     line: u64,
 }
 
@@ -58,12 +56,13 @@ impl Rows<'_> {
         loop {
             let mut row = csv::ByteRecord::new();
             self.reader.get_mut().set_limit(RECORD_BYTES_MAX as u64);
-            let has_row = self.reader.read_byte_record(&mut row)?;
+            let has_row = self.reader.read_byte_record(&mut row);
             self.line = row.position().map_or(self.line, csv::Position::line);
-            if self.reader.get_ref().limit() == 0 || row.as_slice().ends_with(END.as_bytes()) {
+            let has_row = has_row.map_err(|error| self.error(error))?;
+            if self.reader.get_ref().limit() == 0 {
                 return Err(self.error("a quote is not closed, or the row is too long"));
             }
-            if !has_row || row.as_slice() == END.trim_start().as_bytes() {
+            if !has_row {
                 return Ok(None);
             }
             if !row.as_slice().trim_ascii().is_empty() {
@@ -75,17 +74,18 @@ impl Rows<'_> {
     }
 }
 
+/// Returns whether there were any rows after the header.
 pub(super) fn to_lines(
     input: Input<'_>,
     separator: Option<u8>,
     mut output: impl Write,
-) -> io::Result<()> {
+) -> io::Result<bool> {
     let (start, input) = input::peek(input, |start| start.trim_ascii_start().contains(&b'\n'))?;
     let first = first_line(&start);
     // Excel's way to name the separator.
     let declared = first.strip_prefix(b"sep=").and_then(|it| it.first().copied());
     let separator = separator.or(declared).or_else(|| separator_of(first)).unwrap_or(b',');
-    let input: Input<'_> = Box::new(input.chain(END.as_bytes()));
+    let input = CheckedQuotes::new(input, separator);
     let mut rows = Rows {
         reader: ReaderBuilder::new()
             .delimiter(separator)
@@ -97,7 +97,7 @@ pub(super) fn to_lines(
     if declared.is_some() {
         rows.next()?;
     }
-    let Some(header) = rows.next()? else { return Ok(()) };
+    let Some(header) = rows.next()? else { return Ok(false) };
     let names: Vec<_> = header.iter().map(str::trim).collect();
     let named: Vec<_> = names.iter().filter(|it| !it.is_empty()).collect();
     // A title has no separator, and would make one column of a table with semicolons.
@@ -134,5 +134,5 @@ pub(super) fn to_lines(
         line.push(b'\n');
         output.write_all(&line)?;
     }
-    Ok(())
+    Ok(!is_first)
 }

@@ -61,6 +61,9 @@ fn parse_setting(text: &str) -> Result<(String, String), &'static str> {
 fn echo(settings: &[(String, String)]) {
     for (key, value) in settings {
         spelling::durations(key, value).into_iter().for_each(|it| values::echo_duration(key, it));
+        if key == keys::START.name() {
+            drop(values::time(value));
+        }
         if key == keys::MAX_LENGTH_BYTES.name() {
             values::echo_size(key, value);
         }

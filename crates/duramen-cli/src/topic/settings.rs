@@ -6,6 +6,7 @@ use std::time::Duration;
 use duramen_client::{Admin, Start, Timestamp};
 use duramen_command::confirm::{ConfirmArgs, would_ask};
 use duramen_command::error::CliError;
+use duramen_command::limits::HINT_TIMEOUT;
 use duramen_command::{output, values};
 use duramen_metadata::ConfigKey;
 use duramen_report::numbers::{count, grouped};
@@ -39,13 +40,25 @@ pub(super) async fn confirm_retention(
     let old_limit =
         |key: ConfigKey| current(key.name()).and_then(|it| it.parse().ok()).unwrap_or(u64::MAX);
     let [age, size] = keys.map(|key| new_limit(args, key).filter(|new| *new < old_limit(key)));
-    if age.or(size).is_none() || current("cleanup.policy") == Some("compact") {
+    let policy = new_value(args, ConfigKey::CleanupPolicy).or_else(|| current("cleanup.policy"));
+    if age.or(size).is_none() || policy == Some("compact") {
         return Ok(());
     }
     let oldest = now.saturating_add_millis(-i64::try_from(age.unwrap_or(0)).unwrap_or(i64::MAX));
     let positions: BTreeMap<_, _> =
         topic.partitions.iter().map(|it| (it.id, Start::Timestamp(oldest))).collect();
-    let offsets = admin.list_offsets(&args.name, &positions).await?;
+    let ask = || {
+        args.client
+            .confirm(&format!("Lower the retention of {}", args.name), ConfirmArgs { yes: false })
+    };
+    let Ok(Ok(offsets)) =
+        tokio::time::timeout(HINT_TIMEOUT, admin.list_offsets(&args.name, &positions)).await
+    else {
+        output::note(
+            "this may delete records; they could not be counted, because a partition does not answer",
+        );
+        return ask();
+    };
     let all = count(
         offsets
             .values()
@@ -70,14 +83,17 @@ pub(super) async fn confirm_retention(
             count(bytes, "byte")
         ));
     }
-    args.client
-        .confirm(&format!("Lower the retention of {}", args.name), ConfirmArgs { yes: false })
+    ask()
 }
 
 /// Returns `None` if a setting stays, or becomes unlimited or invalid.
 fn new_limit(args: &AlterArgs, key: ConfigKey) -> Option<u64> {
+    key.canonical(new_value(args, key)?).ok()?.parse().ok()
+}
+
+fn new_value(args: &AlterArgs, key: ConfigKey) -> Option<&str> {
     let set =
         args.config.iter().rfind(|(name, _)| name == key.name()).map(|(_, value)| value.as_str());
     let reset = args.reset.iter().any(|it| it == key.name()).then(|| key.default_value());
-    key.canonical(set.or(reset)?).ok()?.parse().ok()
+    set.or(reset)
 }

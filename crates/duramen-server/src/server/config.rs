@@ -249,8 +249,9 @@ fn group_assignor(given: Option<String>) -> Result<&'static dyn Assignor, CliErr
 
 fn stop_wait(given: Option<String>) -> Result<Duration, CliError> {
     let Some(text) = given else { return Ok(limits::STOP_WAIT) };
-    duramen_types::parse_duration(&text)
-        .map_err(|_| CliError::Usage(format!("--stop-wait {text:?} is not a duration such as 30s")))
+    duramen_command::values::duration(&text).map_err(|error| {
+        CliError::Usage(format!("--stop-wait {text:?} is not a duration such as 30s: {error}"))
+    })
 }
 
 fn group_retention(days: Option<u64>) -> Duration {

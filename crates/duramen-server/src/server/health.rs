@@ -69,7 +69,8 @@ pub(crate) async fn run(args: HealthArgs, context: Context) -> Result<(), CliErr
         advertise: advertise.or(below.advertise),
         tls_dir: tls_dir.or(below.tls_dir),
         ..below
-    };
+    }
+    .with_full_paths()?;
     let address = http_address(&layer)?;
     let mut net: Arc<dyn Net> = Arc::new(Pinned { net: context.env.net, address: address.clone() });
     if let Some(dir) = layer.tls_dir.as_ref().filter(|_| layer.mode() != Mode::Off) {

@@ -32,6 +32,7 @@ pub(super) fn parse(text: &str) -> Option<Result<Reading, TimeError>> {
         (18 | 19, _) if !is_end_of_time(number) => {
             (number / 1_000_000, Some("nanoseconds since 1970"))
         }
+        _ if number < -1 => (number, Some("milliseconds before 1970")),
         (0 | 12 | 13, _) => (number, None),
         _ => (number, Some("milliseconds")),
     };
