@@ -1,5 +1,6 @@
 //! `duramen consume`: prints the records of a topic, optionally as a member of a consumer group.
 
+mod decode;
 mod ends;
 mod group;
 
@@ -13,11 +14,15 @@ use duramen_client::{
 use duramen_command::connect::ClientArgs;
 use duramen_command::context::Context;
 use duramen_command::error::CliError;
+use duramen_command::http_client::HttpArgs;
 use duramen_command::limits::OUTPUT_BYTES;
+use duramen_command::registry::Registry;
 use duramen_command::render::{RenderArgs, Renderer, Shown};
 use duramen_command::signals::Signals;
 use duramen_command::{output, values};
-use duramen_report::time::TimeSpec;
+use duramen_types::time::TimeSpec;
+
+use self::decode::Decoder;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -50,7 +55,7 @@ pub struct ConsumeArgs {
     #[arg(long, short)]
     partition: Vec<u32>,
     /// Where to start in each partition: an offset, -N for the last N records, first or last
-    #[arg(long, short, allow_negative_numbers = true, value_name = "N|-N|first|last")]
+    #[arg(long, short, allow_negative_numbers = true, value_name = "N|-N|@TIME|first|last")]
     #[arg(value_parser = Position::parse)]
     #[arg(conflicts_with_all = ["since", "last"])]
     offset: Option<Position>,
@@ -70,6 +75,12 @@ pub struct ConsumeArgs {
     /// Wait for new records at the end
     #[arg(long)]
     follow: bool,
+    /// Print keys and values that have an Avro, Protobuf or JSON schema in the registry as JSON
+    #[arg(long)]
+    decode: bool,
+    /// With --decode: the HTTP port of a node; by default, the cluster names one
+    #[arg(long, value_name = "HOST:PORT", requires = "decode")]
+    http: Option<String>,
     #[command(flatten)]
     group: group::GroupArgs,
     #[command(flatten)]
@@ -88,6 +99,7 @@ pub(crate) enum Position {
     First,
     /// This many records before the end.
     Last(u64),
+    Time(TimeSpec),
 }
 
 impl Position {
@@ -95,6 +107,7 @@ impl Position {
         match text {
             "first" | "earliest" | "start" | "beginning" => Ok(Self::First),
             "last" | "latest" | "end" => Ok(Self::Last(0)),
+            _ if text.starts_with('@') => values::time(&text[1..]).map(Self::Time),
             _ => text
                 .strip_prefix('-')
                 .map_or_else(|| text.parse().map(Self::At), |last| last.parse().map(Self::Last))
@@ -117,13 +130,14 @@ async fn consume(args: ConsumeArgs, context: Context) -> Result<(), CliError> {
         return group::run(&args, &group, &context).await;
     }
     let topic = args.only_topic()?;
-    let since = args.since.map(|since| since.resolve(context.now()));
+    let since = args.since(context.now());
     let until = args.until.map(|until| until.resolve(context.now()));
     if since.zip(until).is_some_and(|(since, until)| since > until) {
         return Err(CliError::Usage("--since is after --until".into()));
     }
     let mut sink = Sink {
         renderer: args.render.renderer(context.json)?,
+        decoder: args.decoder(&context).await?,
         left: args.count.unwrap_or(u64::MAX),
         buffer: Vec::with_capacity(OUTPUT_BYTES),
     };
@@ -148,6 +162,21 @@ async fn consume(args: ConsumeArgs, context: Context) -> Result<(), CliError> {
 }
 
 impl ConsumeArgs {
+    fn since(&self, now: Timestamp) -> Option<Timestamp> {
+        match self.offset {
+            Some(Position::Time(time)) => Some(time.resolve(now)),
+            _ => self.since.map(|since| since.resolve(now)),
+        }
+    }
+
+    async fn decoder(&self, context: &Context) -> Result<Option<Decoder>, CliError> {
+        if !self.decode {
+            return Ok(None);
+        }
+        let node = HttpArgs { http: self.http.clone(), client: self.client.clone() };
+        Ok(Some(Decoder::new(Registry(Box::pin(node.connect(context)).await?))))
+    }
+
     fn only_topic(&self) -> Result<&str, CliError> {
         match &self.topics[..] {
             [topic] => Ok(topic),
@@ -234,7 +263,7 @@ async fn pump(
         };
         match batch {
             None => return Ok(()),
-            Some(batch) => sink.take(&batch?)?,
+            Some(batch) => sink.take(&batch?).await?,
         }
     }
     Ok(())
@@ -243,18 +272,23 @@ async fn pump(
 /// Prints records to stdout, many at a time.
 struct Sink {
     renderer: Renderer,
+    decoder: Option<Decoder>,
     left: u64,
     buffer: Vec<u8>,
 }
 
 impl Sink {
-    fn take(&mut self, batch: &ConsumerBatch) -> Result<(), CliError> {
+    async fn take(&mut self, batch: &ConsumerBatch) -> Result<(), CliError> {
         let (topic, partition) = (batch.topic(), batch.partition().get());
         for record in batch.views() {
             if self.left == 0 {
                 break;
             }
-            self.renderer.render(&Shown::view(topic, partition, &record), &mut self.buffer);
+            let shown = Shown::view(topic, partition, &record);
+            match &mut self.decoder {
+                Some(decoder) => decoder.render(&self.renderer, shown, &mut self.buffer).await?,
+                None => self.renderer.render(&shown, &mut self.buffer),
+            }
             self.left -= 1;
             if self.buffer.len() >= OUTPUT_BYTES {
                 self.flush()?;

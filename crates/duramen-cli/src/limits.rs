@@ -63,5 +63,8 @@ pub(crate) const SURVEY_CALL: Duration = Duration::from_secs(3);
 /// Groups that are described at once. Each description makes a node ask the partitions' leaders.
 pub(crate) const SURVEY_GROUPS_IN_PARALLEL: usize = 8;
 
-/// `doctor` reports older transactions. This is the default timeout of Kafka's clients.
-pub(crate) const OLD_TRANSACTION_MS: u64 = 60_000;
+/// Schemas that `consume --decode` keeps.
+pub(crate) const CACHED_SCHEMAS: usize = 1_000;
+
+/// Keys that `consume --decode` looks up in vain before it stops asking about keys.
+pub(crate) const FALSE_KEYS: usize = 32;

@@ -24,7 +24,7 @@ use crate::limits::HTTP_ANSWER_BYTES;
 pub struct HttpArgs {
     /// HTTP address of a node [default: the address that a node advertises]
     #[arg(long, value_name = "HOST:PORT")]
-    http: Option<String>,
+    pub http: Option<String>,
     #[command(flatten)]
     pub client: ClientArgs,
 }

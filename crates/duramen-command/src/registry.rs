@@ -35,6 +35,17 @@ impl Registry {
         }
     }
 
+    /// Like [`Self::find`], but what the user may not read counts as missing.
+    pub async fn find_visible<T: DeserializeOwned>(
+        &self,
+        path: &str,
+    ) -> Result<Option<T>, CliError> {
+        match self.send(Method::GET, path, None).await? {
+            (StatusCode::NOT_FOUND | StatusCode::FORBIDDEN, _) => Ok(None),
+            answer => self.decode(answer).map(Some),
+        }
+    }
+
     /// Sends any request.
     pub async fn call(
         &self,

@@ -5,6 +5,7 @@
 
 mod decode;
 mod json;
+mod logical;
 mod normal;
 mod parse;
 mod resolve;
@@ -36,6 +37,7 @@ pub(crate) struct Types {
     table: Vec<Type>,
     by_name: BTreeMap<String, TypeIndex>,
     root: TypeIndex,
+    logical: BTreeMap<TypeIndex, logical::Logical>,
     /// The name of a field whose default does not fit its type.
     pub(crate) unfit_default: Option<String>,
 }

@@ -32,4 +32,4 @@ pub use mode::Mode;
 pub use registry::{Change, Deletion, Outcome, Plan, Registered, Registry, Shown};
 pub use schema::{Reference, Schema, SchemaId, SchemaType, Version};
 pub use validator::{Encoding, Validator};
-pub use value::{ValueDecoder, framed_value};
+pub use value::{Form, ValueDecoder, framed_value};

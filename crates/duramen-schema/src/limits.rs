@@ -78,3 +78,9 @@ pub(crate) const VALIDATOR_STACK_BYTES: usize = 64 << 20;
 
 /// Fields and branches of a schema that the messages of one request are compared with: about a second.
 pub(crate) const VALIDATION_STEPS: usize = 32 << 20;
+
+/// Size of a Protobuf message that is decoded. Its tree can take hundreds of times as much memory.
+pub(crate) const PROTOBUF_DECODED_BYTES: usize = 256 << 10;
+
+/// Nested objects of a decoded Protobuf message. Each needs room on the stack.
+pub(crate) const PROTOBUF_DECODED_DEPTH: usize = 32;

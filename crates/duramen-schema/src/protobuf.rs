@@ -1,6 +1,7 @@
 //! Schemas of Protocol Buffers. Clients send the text of a file, or its descriptor in Base64.
 
 mod compare;
+mod decode;
 mod known;
 mod message;
 mod prepare;
@@ -17,6 +18,7 @@ use prost_reflect::{DescriptorPool, FileDescriptor};
 use prost_types::FileDescriptorProto;
 
 pub(crate) use self::compare::{has_same_messages, read_problems};
+pub(crate) use self::decode::{decode, memory_bytes};
 pub(crate) use self::message::check_message;
 use crate::budget::Budget;
 use crate::error::RegistryError;

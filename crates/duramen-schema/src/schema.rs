@@ -45,6 +45,18 @@ pub enum SchemaType {
     Protobuf,
 }
 
+impl SchemaType {
+    /// Returns its name in the registry's API.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Avro => "AVRO",
+            Self::Json => "JSON",
+            Self::Protobuf => "PROTOBUF",
+        }
+    }
+}
+
 /// Names another schema whose types a schema uses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reference {

@@ -119,7 +119,10 @@ fn value(bytes: &[u8]) -> Verdict {
     let Ok(Some(decoder)) = Registry::default().decoder(&schema(SchemaType::Avro, AVRO)) else {
         return Verdict::Broken("the schema has no decoder");
     };
-    match decoder.decode(bytes).map(|text| serde_json::from_str::<serde_json::Value>(&text)) {
+    match decoder
+        .decode(bytes, duramen_schema::Form::Readable)
+        .map(|text| serde_json::from_str::<serde_json::Value>(&text))
+    {
         Some(Ok(_)) => Verdict::Accepted,
         Some(Err(_)) => Verdict::Broken("a decoded value is not JSON"),
         None => Verdict::Refused,

@@ -19,6 +19,7 @@ use duramen_report::shell::duramen;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::ConsumeArgs;
+use super::decode::Decoder;
 use super::ends::Ends;
 use crate::limits;
 
@@ -65,6 +66,7 @@ pub(super) async fn run(
     context: &Context,
 ) -> Result<(), CliError> {
     let renderer = args.render.renderer(context.json)?;
+    let decoder = args.decoder(context).await?;
     let options = args.group_options(context)?;
     let subscription = match &args.group.pattern {
         Some(pattern) => GroupSubscription::pattern(pattern),
@@ -84,6 +86,7 @@ pub(super) async fn run(
         left: args.count.unwrap_or(u64::MAX),
         last: Instant::now(),
         renderer,
+        decoder,
         buffer: Vec::with_capacity(OUTPUT_BYTES),
         written: Vec::new(),
     };
@@ -111,7 +114,7 @@ pub(super) async fn run(
 
 impl ConsumeArgs {
     fn group_options(&self, context: &Context) -> Result<GroupOptions, CliError> {
-        let since = self.since.map(|since| since.resolve(context.now()));
+        let since = self.since(context.now());
         let start = self.start(since);
         if matches!(start, Start::Offset(_)) {
             return Err(CliError::Usage(
@@ -144,6 +147,7 @@ struct Reader<'a> {
     /// When the last record arrived.
     last: Instant,
     renderer: Renderer,
+    decoder: Option<Decoder>,
     buffer: Vec<u8>,
     /// The tickets of the buffered records. The records count as processed once they are written.
     written: Vec<Ticket>,
@@ -200,7 +204,11 @@ impl Reader<'_> {
             }
         }
         let (record, ticket) = record.into_parts();
-        self.renderer.render(&Shown::owned(&record), &mut self.buffer);
+        let shown = Shown::owned(&record);
+        match &mut self.decoder {
+            Some(decoder) => decoder.render(&self.renderer, shown, &mut self.buffer).await?,
+            None => self.renderer.render(&shown, &mut self.buffer),
+        }
         self.written.push(ticket);
         self.left -= 1;
         self.last = Instant::now();

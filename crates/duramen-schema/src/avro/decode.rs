@@ -1,12 +1,13 @@
 //! Converts Avro's binary encoding to JSON text.
 //!
-//! A union is shown as its value, bytes as a string with one character per byte, and a logical type
-//! as its underlying type. Every value adds to the output, so its limit also bounds the time.
+//! A union is shown as its value, and bytes as a string with one character per byte.
+//! Every value adds to the output, so its limit also bounds the time.
 
 use serde::Serialize;
 
 use super::{Shape, Type, TypeIndex, Types};
 use crate::limits::{DECODED_BYTES_MAX, VALUE_DEPTH_MAX};
+use crate::value::Form;
 
 /// Output that every payload may have, and further output per byte of the payload. A byte can stand
 /// for a field with a long name.
@@ -28,8 +29,8 @@ struct Decoding<'a> {
     input: &'a [u8],
     output: Vec<u8>,
     output_max: usize,
-    /// Whether the output is not needed. It then only counts the work, with a byte for each value.
-    is_check: bool,
+    /// `None` if the output is not needed. It then only counts the work, with a byte for each value.
+    form: Option<Form>,
 }
 
 impl AvroDecoder {
@@ -58,11 +59,11 @@ impl AvroDecoder {
             + names.map(|it| PART_BYTES + 2 * it.len()).sum::<usize>()
     }
 
-    pub(crate) fn decode(&self, input: &[u8]) -> Option<String> {
+    pub(crate) fn decode(&self, input: &[u8], form: Form) -> Option<String> {
         let output_max = input.len().saturating_mul(OUTPUT_PER_BYTE).saturating_add(OUTPUT_BYTES);
         let output_max = output_max.min(DECODED_BYTES_MAX);
         let mut decoding =
-            Decoding { decoder: self, input, output: Vec::new(), output_max, is_check: false };
+            Decoding { decoder: self, input, output: Vec::new(), output_max, form: Some(form) };
         decoding.value(self.types.root, 0)?;
         let is_whole = decoding.input.is_empty() && decoding.output.len() <= output_max;
         String::from_utf8(decoding.output).ok().filter(|_| is_whole)
@@ -72,13 +73,25 @@ impl AvroDecoder {
     pub(crate) fn fits(&self, input: &[u8]) -> bool {
         let output_max = input.len().saturating_mul(8).saturating_add(OUTPUT_BYTES);
         let mut decoding =
-            Decoding { decoder: self, input, output: Vec::new(), output_max, is_check: true };
+            Decoding { decoder: self, input, output: Vec::new(), output_max, form: None };
         decoding.value(self.types.root, 0).is_some() && decoding.input.is_empty()
     }
 }
 
 impl<'a> Decoding<'a> {
     fn value(&mut self, kind: TypeIndex, depth: usize) -> Option<()> {
+        let start = self.output.len();
+        self.underlying(kind, depth)?;
+        if self.form == Some(Form::Readable)
+            && let Some(logical) = self.decoder.types.logical.get(&kind)
+            && let Some(text) = logical.show(&self.output[start..])
+        {
+            self.output.splice(start.., text.bytes());
+        }
+        Some(())
+    }
+
+    fn underlying(&mut self, kind: TypeIndex, depth: usize) -> Option<()> {
         if depth > VALUE_DEPTH_MAX || self.output.len() > self.output_max {
             return None;
         }
@@ -149,7 +162,7 @@ impl<'a> Decoding<'a> {
                 [byte @ (0 | 1)] => self.write(&(*byte == 1)),
                 _ => None,
             },
-            "int" if self.is_check => {
+            "int" if self.form.is_none() => {
                 let number = i32::try_from(self.long()?).ok()?;
                 self.write(&number)
             }
@@ -183,7 +196,7 @@ impl<'a> Decoding<'a> {
     }
 
     fn write(&mut self, value: &impl Serialize) -> Option<()> {
-        if self.is_check {
+        if self.form.is_none() {
             self.output.push(0);
             return Some(());
         }
@@ -219,7 +232,7 @@ mod tests {
 
     fn decode(schema: &str, payload: &[u8]) -> Option<String> {
         let types = Types::parse([schema].into_iter(), &mut Budget::new()).unwrap();
-        AvroDecoder::new(types).decode(payload)
+        AvroDecoder::new(types).decode(payload, Form::Underlying)
     }
 
     const ALL: &str = r#"{"type":"record","name":"R","fields":[

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
 
+use super::logical::Logical;
 use super::{
     Field, Named, PRIMITIVES, Shape, Type, TypeIndex, Types, check_length, defined_name, qualify,
     split, text, texts,
@@ -35,7 +36,13 @@ impl Types {
         budget: &mut Budget,
     ) -> Result<Self, RegistryError> {
         let table = PRIMITIVES.map(Type::Primitive).into();
-        let mut types = Self { table, by_name: BTreeMap::new(), root: 0, unfit_default: None };
+        let mut types = Self {
+            table,
+            by_name: BTreeMap::new(),
+            root: 0,
+            logical: BTreeMap::new(),
+            unfit_default: None,
+        };
         for document in documents {
             let document = budget.parse(document)?;
             let mut parser = Parser { types: &mut types, budget, defaults: Vec::new() };
@@ -150,7 +157,15 @@ impl<'a> Parser<'a, '_> {
                 "record" | "error" | "enum" | "fixed" => return self.define(object, namespace),
                 "array" => Type::Array(self.parse(required(object, "items")?, namespace)?),
                 "map" => Type::Map(self.parse(required(object, "values")?, namespace)?),
-                name => return self.find(name, namespace),
+                name => {
+                    let index = self.find(name, namespace)?;
+                    let Some((logical, primitive)) = Logical::of(object).zip(PRIMITIVES.get(index))
+                    else {
+                        return Ok(index);
+                    };
+                    self.types.logical.insert(self.types.table.len(), logical);
+                    Type::Primitive(primitive)
+                }
             },
             _ => return Err(RegistryError::invalid("a type must be a name, a list or an object")),
         };
@@ -200,6 +215,7 @@ impl<'a> Parser<'a, '_> {
         let shape = match text(object, "type")? {
             "enum" => enumeration(object)?,
             "fixed" => {
+                self.types.logical.extend(Logical::of(object).map(|it| (index, it)));
                 let size = required(object, "size")?.as_u64();
                 Shape::Fixed(size.ok_or_else(|| RegistryError::invalid("a size is not valid"))?)
             }

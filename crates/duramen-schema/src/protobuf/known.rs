@@ -1,5 +1,5 @@
 //! Files that serializers import without a reference. Clients have their own copies, so the names
-//! of their types are enough here.
+//! of their types are enough for checks. The common ones have their fields, for decoding.
 
 use prost_types::FileDescriptorProto;
 
@@ -13,9 +13,10 @@ pub(super) fn file(name: &str) -> Option<FileDescriptorProto> {
     let (folder, stem) = name.strip_suffix(".proto")?.rsplit_once('/')?;
     let (package, types) = match (folder, stem) {
         ("confluent", "meta") => ("confluent", "message Meta {}"),
-        ("confluent/type" | "confluent/types", "decimal") => {
-            ("confluent.type", "message Decimal {}")
-        }
+        ("confluent/type" | "confluent/types", "decimal") => (
+            "confluent.type",
+            "message Decimal { bytes value = 1; uint32 precision = 2; int32 scale = 3; }",
+        ),
         ("confluent/type", "variant") => ("confluent.type", "message Variant {}"),
         ("google/type", "calendar_period") => {
             ("google.type", &*enumeration("CalendarPeriod", PERIODS))
@@ -39,14 +40,14 @@ fn google_types(stem: &str) -> Option<&'static str> {
         "datetime" => "message DateTime {} message TimeZone {}",
         "phone_number" => "message PhoneNumber { message ShortCode {} }",
         "color" => "message Color {}",
-        "date" => "message Date {}",
-        "decimal" => "message Decimal {}",
+        "date" => "message Date { int32 year = 1; int32 month = 2; int32 day = 3; }",
+        "decimal" => "message Decimal { string value = 1; }",
         "expr" => "message Expr {}",
         "fraction" => "message Fraction {}",
         "interval" => "message Interval {}",
-        "latlng" => "message LatLng {}",
+        "latlng" => "message LatLng { double latitude = 1; double longitude = 2; }",
         "localized_text" => "message LocalizedText {}",
-        "money" => "message Money {}",
+        "money" => "message Money { string currency_code = 1; int64 units = 2; int32 nanos = 3; }",
         "postal_address" => "message PostalAddress {}",
         "quaternion" => "message Quaternion {}",
         "timeofday" => "message TimeOfDay {}",

@@ -132,17 +132,12 @@ impl Registry {
         Ok(Vec::new())
     }
 
-    /// Returns the decoder for values with a schema, or `None` for Protocol Buffers.
+    /// Returns the decoder for values with a schema, or `None` if it needs a newer parser.
     ///
     /// # Errors
     /// [`RegistryError`] if a reference is missing.
     pub fn decoder(&self, schema: &Schema) -> Result<Option<ValueDecoder>, RegistryError> {
-        if schema.kind == SchemaType::Avro
-            && let Parsed::Avro(types) = self.parse(schema, &mut Budget::new())?
-        {
-            return Ok(Some(ValueDecoder::avro(types)));
-        }
-        Ok((schema.kind == SchemaType::Json).then(ValueDecoder::json))
+        ValueDecoder::new(schema.kind, || self.parse(schema, &mut Budget::new()))
     }
 
     /// Replaces the text of a stored Protobuf schema with its descriptor in Base64, if it parses.
