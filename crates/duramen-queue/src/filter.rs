@@ -9,8 +9,12 @@
 //! value = a word, or text in single or double quotes
 //! ```
 //!
-//! A search also has the fields `value` and `value.PATH`, and the test `contains`. The filters of
-//! queues are stored, so they must remain valid for older nodes.
+//! A search also has the fields `value` and `value.PATH`, the test `contains`, comparisons and plain words.
+//! The filters of queues are stored, so they must remain valid for older nodes.
+
+mod search;
+
+use std::cmp::Ordering::{self, Equal, Greater, Less};
 
 use bytes::Bytes;
 use duramen_record::PlainRecord;
@@ -35,6 +39,7 @@ enum Expression {
     All(Vec<Self>),
     Not(Box<Self>),
     Test(Operand, Test),
+    Words(Vec<String>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,7 +54,12 @@ enum Test {
     OneOf(Vec<String>),
     StartsWith(String),
     Contains(String),
+    /// The accepted results of a comparison with a value.
+    Compares(&'static [Ordering], String),
 }
+
+const COMPARISONS: [(&str, &[Ordering]); 4] =
+    [("<=", &[Less, Equal]), (">=", &[Greater, Equal]), ("<", &[Less]), (">", &[Greater])];
 
 /// Returns the part of a record's value at a path, or the whole value for an empty path.
 type ValueAt<'a> = &'a dyn Fn(&str) -> Option<Bytes>;
@@ -60,31 +70,33 @@ impl Filter {
     /// # Errors
     /// [`QueueError::Invalid`], which names the position of the mistake.
     pub fn parse(text: &str) -> Result<Self, QueueError> {
-        Self::parse_as(text, false)
+        Self::parse_as(text, false, false)
     }
 
-    /// Parses the filter of a search, which may also examine values.
+    /// Parses the filter of a search, which may also examine values. With `equates_numbers`, 2.0 equals 2 in them.
     ///
     /// # Errors
     /// As [`Self::parse`].
-    pub fn parse_search(text: &str) -> Result<Self, QueueError> {
-        Self::parse_as(text, true)
+    pub fn parse_search(text: &str, equates_numbers: bool) -> Result<Self, QueueError> {
+        Self::parse_as(text, true, equates_numbers)
     }
 
-    fn parse_as(text: &str, is_search: bool) -> Result<Self, QueueError> {
+    fn parse_as(text: &str, is_search: bool, equates_numbers: bool) -> Result<Self, QueueError> {
         if text.len() > limits::SETTING_BYTES_MAX {
             let rule = format!("must have at most {} bytes", limits::SETTING_BYTES_MAX);
             return Err(QueueError::invalid("filter", rule));
         }
-        let mut parser = Parser { rest: text.trim(), is_search };
+        let mut parser = Parser { rest: text.trim(), is_search, equates_numbers };
         if parser.rest.is_empty() {
             return Ok(Self::default());
         }
-        let expression = parser.any(0)?;
-        match parser.rest {
-            "" => Ok(Self(Some(expression))),
+        let parsed = parser.any(0).and_then(|expression| match parser.rest {
+            "" => Ok(expression),
             _ => Err(parser.expected("&& or ||")),
-        }
+        });
+        let words =
+            |error| search::words(text).filter(|_| is_search).map(Expression::Words).ok_or(error);
+        parsed.or_else(words).map(|expression| Self(Some(expression)))
     }
 
     /// Whether the record matches.
@@ -125,6 +137,7 @@ impl Expression {
             Self::Any(terms) => terms.iter().any(|term| term.matches(record, value)),
             Self::All(terms) => terms.iter().all(|term| term.matches(record, value)),
             Self::Not(term) => !term.matches(record, value),
+            Self::Words(words) => search::has_words(words, record, value("").as_ref()),
             Self::Test(Operand::Field(field), test) => {
                 field.of(record).is_some_and(|found| test.accepts(found))
             }
@@ -138,7 +151,7 @@ impl Expression {
         match self {
             Self::Any(terms) | Self::All(terms) => terms.iter().map(Self::tests).sum(),
             Self::Not(term) => term.tests(),
-            Self::Test(..) => 1,
+            Self::Test(..) | Self::Words(_) => 1,
         }
     }
 
@@ -152,6 +165,9 @@ impl Test {
         match self {
             Self::OneOf(values) => values.iter().any(|value| found == value.as_bytes()),
             Self::StartsWith(prefix) => found.starts_with(prefix.as_bytes()),
+            Self::Compares(accepted, value) => {
+                search::compare(found, value).is_some_and(|it| accepted.contains(&it))
+            }
             Self::Contains(part) => memchr::memmem::find(found, part.as_bytes()).is_some(),
         }
     }
@@ -161,6 +177,7 @@ struct Parser<'a> {
     /// The text that is not parsed yet, without leading spaces.
     rest: &'a str,
     is_search: bool,
+    equates_numbers: bool,
 }
 
 impl<'a> Parser<'a> {
@@ -187,10 +204,10 @@ impl<'a> Parser<'a> {
 
     fn test(&mut self, field: Operand) -> Result<Expression, QueueError> {
         let test = if self.skip("==") {
-            Test::OneOf(vec![self.value()?])
+            self.equality(&field)?
         } else if self.skip("!=") {
-            let equal = Expression::Test(field, Test::OneOf(vec![self.value()?]));
-            return Ok(Expression::Not(Box::new(equal)));
+            let equal = self.equality(&field)?;
+            return Ok(Expression::Not(Box::new(Expression::Test(field, equal))));
         } else if self.skip("starts_with") {
             Test::StartsWith(self.enclosed(Self::value)?)
         } else if self.skip("in") {
@@ -201,10 +218,23 @@ impl<'a> Parser<'a> {
             return Err(self.expected("==, !=, in, starts_with or exists"));
         } else if self.skip("contains") {
             Test::Contains(self.enclosed(Self::value)?)
+        } else if let Some((_, accepted)) = COMPARISONS.into_iter().find(|it| self.skip(it.0)) {
+            Test::Compares(accepted, self.value()?)
         } else {
-            return Err(self.expected("==, !=, in, starts_with, contains or exists"));
+            return Err(self.expected("==, !=, <, <=, >, >=, in, starts_with, contains or exists"));
         };
         Ok(Expression::Test(field, test))
+    }
+
+    /// In a value, a number without quotes equals its other spellings.
+    fn equality(&mut self, field: &Operand) -> Result<Test, QueueError> {
+        if self.equates_numbers
+            && matches!(field, Operand::Value(_))
+            && !self.rest.starts_with(['"', '\''])
+        {
+            return Ok(Test::Compares(&[Equal], self.value()?));
+        }
+        Ok(Test::OneOf(vec![self.value()?]))
     }
 
     fn field(&mut self) -> Result<Operand, QueueError> {

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use duramen_broker::{BrokerError, ErrorCode, Operation, PlainRecord, Position, Resource};
 use duramen_metadata::Topic;
+use duramen_schema::Form;
 use duramen_types::Offset;
 use http::header::ACCEPT;
 use schemars::JsonSchema;
@@ -34,13 +35,18 @@ pub(super) struct ReadQuery {
     last: Option<u64>,
     /// Reads only records with this time or a later one: RFC 3339, milliseconds, or an age (`15m`).
     since: Option<String>,
+    /// Reads only records before this time.
+    until: Option<String>,
+    /// Lets `key` and `filter` see decoded keys, Protobuf and logical types, and take 2.0 for 2.
+    #[serde(default)]
+    readable: bool,
     /// Continues an earlier read, whose other parameters should be repeated.
     position: Option<String>,
     /// Partitions and ranges, such as `0,2,5-9`: at most 256. By default, all.
     partition: Option<String>,
     /// Only records with exactly this key.
     key: Option<String>,
-    /// An expression, such as `value.mag == 2 && header.source exists`.
+    /// Plain words, or an expression such as `value.mag > 2 && header.source exists`.
     filter: Option<String>,
     /// The number of records: at most 10,000. By default 100, and with `follow` unlimited.
     limit: Option<usize>,
@@ -61,7 +67,7 @@ pub(super) struct ReadQuery {
 #[must_use]
 pub fn read_search(bytes: &[u8]) -> bool {
     let Ok(query) = serde_urlencoded::from_bytes::<ReadQuery>(bytes) else { return false };
-    let search = Search::new(query.key, query.filter.as_deref(), None);
+    let search = Search::new(query.key, query.filter.as_deref(), Form::Readable);
     let record = PlainRecord { value: Some(r#"{"a":[{"b":1}]}"#.into()), ..PlainRecord::default() };
     search.map(|search| search.matches(&record, &format::Known::default())).is_ok()
         && query.partition.as_deref().is_none_or(|text| parse_partitions(text).is_some())
@@ -73,8 +79,7 @@ pub(super) async fn read(context: Context, mut query: ReadQuery, _: Nothing) -> 
     let is_events = header(ACCEPT.as_str()).is_some_and(|it| it.contains("text/event-stream"));
     query.position = header("last-event-id").map(str::to_owned).or(query.position);
     let stop = query.stop()?;
-    let since = query.since.as_deref().map(|text| context.time(text)).transpose()?;
-    let search = Search::new(query.key.clone(), query.filter.as_deref(), since)?;
+    let search = query.search(&context)?;
     let topic = open_topic(&context)?;
     let partitions = match &query.partition {
         Some(text) => parse_partitions(text),
@@ -92,14 +97,14 @@ pub(super) async fn read(context: Context, mut query: ReadQuery, _: Nothing) -> 
             .ok_or_else(|| ApiError::invalid("position must be that of an earlier read"))
     });
     let resumed = resumed.transpose()?;
-    let position = match (query.last, since) {
+    let position = match (query.last, search.since) {
         _ if resumed.is_some() => Position::First,
         (Some(last), _) => Position::Last(last),
         (_, Some(since)) => Position::Timestamp(since),
         _ => Position::First,
     };
     let slot = context.shared.start_read(context.session.name())?;
-    let mut cursors = Vec::new();
+    let (mut cursors, mut held_back) = (Vec::new(), 0_u64);
     for (partition, found) in context.locate(&topic, &partitions, position).await? {
         let next = match (&resumed, query.offset) {
             (Some(resumed), _) => {
@@ -111,15 +116,29 @@ pub(super) async fn read(context: Context, mut query: ReadQuery, _: Nothing) -> 
             (_, Some(offset)) => offset.min(found.end).max(found.log_start),
             _ => found.offset,
         };
+        held_back = held_back.saturating_add(found.high_watermark.saturating_sub(found.end));
         cursors.push(Cursor::new(partition, next, found.end));
     }
     let size = if query.full { Size::Whole } else { Size::Preview };
     let mut reader = Reader::new((context, slot), topic, cursors, (search, size), stop);
     (reader.is_events, reader.adds_partitions) = (is_events, query.partition.is_none());
+    reader.held_back = held_back;
     Ok(reader)
 }
 
 impl ReadQuery {
+    fn search(&self, context: &Context) -> Reply<Search> {
+        let form = if self.readable { Form::Readable } else { Form::Underlying };
+        let mut search = Search::new(self.key.clone(), self.filter.as_deref(), form)?;
+        let time = |text: Option<&str>| text.map(|text| context.time(text)).transpose();
+        (search.since, search.until) = (time(self.since.as_deref())?, time(self.until.as_deref())?);
+        if search.until.is_some() && search.since > search.until {
+            return Err(ApiError::invalid("the end time (until) is before the start (since)"));
+        }
+
+        Ok(search)
+    }
+
     fn stop(&self) -> Reply<Stop> {
         if [self.offset.is_some(), self.last.is_some(), self.since.is_some()]
             .map(u8::from)

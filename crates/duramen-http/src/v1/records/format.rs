@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use duramen_broker::{PlainRecord, SchemaError};
 use duramen_net::Charge;
-use duramen_schema::{SchemaId, SchemaType, ValueDecoder, framed_value};
+use duramen_schema::{Form, SchemaId, SchemaType, ValueDecoder, framed_value};
 use duramen_types::ErrorKind;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -50,22 +50,29 @@ pub(in crate::v1) struct RecordJson {
     truncated: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     decoded: Option<Decoded>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    decoded_key: Option<Decoded>,
 }
 
-/// A value that has a schema in the registry.
+/// A key or value that has a schema in the registry.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct Decoded {
     schema_id: u32,
-    /// `AVRO` or `JSON`.
+    /// `AVRO`, `JSON` or `PROTOBUF`.
     format: &'static str,
     /// The value as JSON.
-    pub(super) text: String,
+    text: String,
+    /// The same with Avro's decimals, dates, times and UUIDs as such, if it has any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    readable: Option<String>,
 }
 
 /// The schemas that were looked up, with their decoders if they have one.
 #[derive(Clone, Debug, Default)]
 pub(in crate::v1) struct Known {
     decoders: BTreeMap<SchemaId, Option<Arc<(ValueDecoder, Charge)>>>,
+    /// The lookups for each [`Part`].
+    lookups: [usize; 2],
     /// When to ask the registry again, if the last attempt has failed.
     retry_at: Option<Instant>,
 }
@@ -92,8 +99,12 @@ impl Decoders {
 impl Known {
     /// Adds the missing schemas of records. Returns `None` after a failure that may be temporary.
     async fn add(&mut self, context: &Context, records: &[PlainRecord]) -> Option<()> {
-        for record in records {
-            let Some(id) = self.missing(record) else { continue };
+        let parts: Vec<_> = records
+            .iter()
+            .flat_map(|it| [(&it.value, Part::Value), (&it.key, Part::Key)])
+            .collect();
+        for (bytes, part) in parts {
+            let Some(id) = bytes.as_ref().and_then(|it| self.missing(it, part)) else { continue };
             let decoder = match context.broker.schemas().value_decoder(&context.session, id).await {
                 Ok(Some(decoder)) => {
                     let charge = context.account.take_now(decoder.memory_bytes())?;
@@ -105,28 +116,49 @@ impl Known {
                 Ok(None) | Err(_) => None,
             };
             self.decoders.insert(id, decoder);
+            self.lookups[part as usize] += 1;
         }
         Some(())
     }
 
     /// Returns the schema id of a value, if it still has to be looked up.
-    fn missing(&self, record: &PlainRecord) -> Option<SchemaId> {
-        let (id, _) = framed_value(record.value.as_deref()?)?;
-        let has_room = self.decoders.len() < limits::READ_SCHEMAS;
+    fn missing(&self, bytes: &[u8], part: Part) -> Option<SchemaId> {
+        let (id, _) = framed_value(bytes)?;
+        let has_room = self.lookups[part as usize] < limits::READ_SCHEMAS;
         (id.0 > 0 && has_room && !self.decoders.contains_key(&id)).then_some(id)
     }
 
     /// Whether a value is undecoded because the lookup of its schema has failed.
-    pub(super) fn has_failed(&self, record: &PlainRecord) -> bool {
-        self.retry_at.is_some() && self.missing(record).is_some()
+    pub(super) fn has_failed(&self, bytes: &[u8], part: Part) -> bool {
+        self.retry_at.is_some() && self.missing(bytes, part).is_some()
     }
 
-    pub(super) fn decode(&self, value: &[u8]) -> Option<Decoded> {
-        let (id, payload) = framed_value(value)?;
-        let (decoder, _) = &**self.decoders.get(&id)?.as_ref()?;
-        let format = if decoder.kind() == SchemaType::Avro { "AVRO" } else { "JSON" };
-        Some(Decoded { schema_id: id.0, format, text: decoder.decode(payload)? })
+    /// Returns what a filter sees. Programs rely on it seeing the bytes of Protobuf by default.
+    pub(super) fn decode(&self, bytes: &[u8], form: Form) -> Option<String> {
+        let (id, payload) = framed_value(bytes)?;
+        let decoder = &self.decoders.get(&id)?.as_ref()?.0;
+        if decoder.kind() == SchemaType::Protobuf && form == Form::Underlying {
+            return None;
+        }
+        decoder.decode(payload, form)
     }
+
+    fn describe(&self, bytes: &[u8], cutter: &mut Cutter) -> Option<Decoded> {
+        let (id, payload) = framed_value(bytes)?;
+        let decoder = &self.decoders.get(&id)?.as_ref()?.0;
+        let (kind, text) = (decoder.kind(), decoder.decode(payload, Form::Underlying)?);
+        let readable =
+            if kind == SchemaType::Avro { self.decode(bytes, Form::Readable) } else { None };
+        let readable = readable.filter(|it| *it != text).map(|it| cutter.text(&it));
+        Some(Decoded { schema_id: id.0, format: kind.name(), text: cutter.text(&text), readable })
+    }
+}
+
+/// Keys and values each have a limit on schemas, because binary keys can look like many ids.
+#[derive(Clone, Copy)]
+pub(super) enum Part {
+    Key,
+    Value,
 }
 
 /// Cuts the parts of one record.
@@ -166,8 +198,8 @@ impl RecordJson {
         let mut cutter = Cutter { bytes_max, has_cut: false };
         let (key, key_encoding) = cutter.bytes(record.key.as_deref());
         let (value, value_encoding) = cutter.bytes(record.value.as_deref());
-        let decoded = record.value.as_deref().and_then(|value| known.decode(value));
-        let decoded = decoded.map(|it| Decoded { text: cutter.text(&it.text), ..it });
+        let [decoded_key, decoded] =
+            [&record.key, &record.value].map(|it| known.describe(it.as_deref()?, &mut cutter));
         let mut headers = Vec::new();
         for (name, value) in &record.headers {
             if cutter.bytes_max == 0 {
@@ -194,6 +226,7 @@ impl RecordJson {
             value_bytes: record.value.as_ref().map(bytes::Bytes::len),
             truncated: cutter.has_cut,
             decoded,
+            decoded_key,
         }
     }
 }
@@ -207,7 +240,7 @@ mod tests {
     fn filter_on_values_has_no_result_while_the_schema_is_unavailable() {
         let record = PlainRecord { value: Some("\0\0\0\0\x01a".into()), ..PlainRecord::default() };
         let matches = |filter: &str, known: &Known| {
-            Search::new(None, Some(filter), None).unwrap().matches(&record, known)
+            Search::new(None, Some(filter), Form::Underlying).unwrap().matches(&record, known)
         };
         let mut known = Known { retry_at: Some(Instant::now()), ..Known::default() };
         assert_eq!(matches("value.a == 1", &known), None);

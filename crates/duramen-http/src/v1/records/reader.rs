@@ -93,6 +93,7 @@ pub(in crate::v1) struct Reader {
     stop: Stop,
     pub(super) is_events: bool,
     pub(super) adds_partitions: bool,
+    pub(super) held_back: u64,
     /// Whether the last fetch found no memory. The buffers are then sent before the next fetch,
     /// even if another partition has older records.
     must_drain: bool,
@@ -132,6 +133,8 @@ struct Progress {
     /// The records that `sample` left out, or that were deleted before they were read.
     skipped: u64,
     remaining: u64,
+    /// Further offsets that cannot be read before an open transaction ends.
+    held_back: u64,
     /// Where another read can continue.
     position: String,
 }
@@ -174,6 +177,7 @@ impl Reader {
             stop,
             is_events: false,
             adds_partitions: false,
+            held_back: 0,
             must_drain: false,
             started: now,
             polled: now,
@@ -274,6 +278,10 @@ impl Reader {
         }
         let partitions: Vec<_> = self.cursors.iter().map(|cursor| cursor.partition).collect();
         let found = context.locate_now(topic, &partitions, Position::First).await?;
+        self.held_back = found
+            .values()
+            .map(|it| it.high_watermark.saturating_sub(it.end))
+            .fold(0, u64::saturating_add);
         let newest = self.stop.sample.filter(|_| !search.is_selective());
         for cursor in &mut self.cursors {
             cursor.end = found.get(&cursor.partition).map_or(cursor.end, |it| it.end);
@@ -349,6 +357,7 @@ impl Reader {
             matched: self.matched,
             skipped: self.skipped,
             remaining: self.cursors.iter().map(|it| it.end.saturating_sub(it.position())).sum(),
+            held_back: self.held_back,
             position: self.position(),
         }
     }
