@@ -43,6 +43,13 @@ def test_errors_without_a_majority_count_the_nodes(three):
         assert "no answer" not in error and "duramen dev" not in error
 
 
+def test_doctor_waits_for_the_elections_after_a_kill(three):
+    three.run("topic lead orders --partition 0 --to 3", "")
+    kill(three, 3)
+    printed, _ = three.spawn("doctor", stdout=subprocess.PIPE).communicate(timeout=PATIENCE)
+    assert "nodes are down" in printed and "have no leader" not in printed
+
+
 def test_command_reports_a_missing_server_and_waits_for_it(tmp_path):
     with Servers(tmp_path, 1) as servers:
         command = servers.processes["command"] = servers.spawn("topic list --timeout 60s", stderr=subprocess.PIPE)
@@ -108,6 +115,7 @@ def test_consume_reads_a_range_of_time(one):
     one.run("produce days --file days --timestamp-field time", "")
     read = one.run("consume days --since 2018-02-02 --until 2018-02-04", "")
     assert [json.loads(it)["day"] for it in read.splitlines()] == [2, 3]
+    assert len(one.run("consume days -o @1517616000", "").splitlines()) == 2
     one.create_topic("day", "")
     assert one.run("replay days --until 2018-02-02 --to day --state replayed", "").startswith("1 record from")
     assert "--since is after --until" in one.run("consume days --since today --until yesterday", "", code=2)

@@ -13,7 +13,6 @@ use duramen_report::numbers::count;
 use duramen_report::objects::{ClusterJson, NodeJson};
 
 use super::group::describe::group_json;
-use crate::limits;
 use crate::survey::{SurveyedNode, Surveyor};
 
 const EXAMPLES: &str = "\
@@ -43,7 +42,8 @@ pub(crate) async fn run(args: DoctorArgs, context: Context) -> Result<(), CliErr
     if doctor::needs_second_look(&answers(&nodes)) {
         tokio::time::sleep(doctor::SECOND_LOOK).await;
         earlier = std::mem::replace(&mut nodes, surveyor.nodes(request).await?);
-    } else if nodes.iter().any(|node| may_have_just_failed(node, &nodes)) {
+    } else if nodes.iter().any(|node| may_have_just_failed(node, &nodes)) || may_be_electing(&nodes)
+    {
         output::note("waiting to see whether the nodes that do not answer are down");
         tokio::time::sleep(KEEPALIVE_INTERVAL + KEEPALIVE_TIMEOUT).await;
         nodes = surveyor.nodes(request).await?;
@@ -54,12 +54,7 @@ pub(crate) async fn run(args: DoctorArgs, context: Context) -> Result<(), CliErr
     if groups.is_incomplete {
         findings.add_unchecked("some consumer groups could not be described");
     }
-    for open in Box::pin(surveyor.transactions()).await.unwrap_or_default() {
-        let age_ms = context.now().millis_since(open.started_at);
-        if age_ms > limits::OLD_TRANSACTION_MS {
-            findings.add_open_transaction(&open.transactional_id, age_ms / 1_000);
-        }
-    }
+    Box::pin(surveyor.workloads()).await.check(&mut findings);
     let healthy = !findings.needs_attention();
     let printed = if context.json {
         output::json(&findings.json(usize::MAX))
@@ -158,4 +153,10 @@ fn report(report: v1::DescribeNodeResponse) -> NodeReport {
         unenforced_settings: report.unenforced_settings,
         dead_letter_settings: report.dead_letter_settings.into_iter().map(setting).collect(),
     }
+}
+
+/// Whether a majority of the nodes remains after a loss, but some leaders are missing.
+fn may_be_electing(nodes: &[SurveyedNode]) -> bool {
+    let lost = nodes.iter().filter(|node| node.view.is_none()).count();
+    lost > 0 && 2 * lost < nodes.len() && doctor::diagnose(&answers(nodes), &[], &[]).is_critical()
 }

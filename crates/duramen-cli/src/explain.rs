@@ -11,7 +11,7 @@ use duramen_command::http_client::HttpArgs;
 use duramen_command::table;
 use duramen_command::{output, values};
 use duramen_report::objects::{ErrorJson, ExplanationJson};
-use duramen_report::time::TimeSpec;
+use duramen_types::time::TimeSpec;
 use http::Method;
 
 const EXAMPLES: &str = "\

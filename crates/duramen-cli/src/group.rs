@@ -20,7 +20,7 @@ use duramen_command::partitions::topic_text;
 use duramen_command::values;
 use duramen_report::numbers::count;
 use duramen_report::objects::PlaceJson;
-use duramen_report::time::TimeSpec;
+use duramen_types::time::TimeSpec;
 
 const LIST: &str = "\
 Examples:

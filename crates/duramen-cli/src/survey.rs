@@ -11,6 +11,7 @@ use duramen_command::direct::DirectAdmin;
 use duramen_command::error::CliError;
 use duramen_command::limits::HINT_TIMEOUT;
 use duramen_proto::v1;
+use duramen_report::doctor::{CHECKED_QUEUES, Workloads};
 use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::{self, FuturesUnordered};
@@ -159,10 +160,23 @@ impl<'a> Surveyor<'a> {
         SurveyedGroups { found, is_incomplete }
     }
 
-    /// Returns the unfinished transactions, if [`Self::groups`] has reached the cluster.
-    pub(crate) async fn transactions(&self) -> Option<Vec<duramen_client::TransactionDescription>> {
-        let admin = self.client.as_ref()?.admin();
-        tokio::time::timeout(HINT_TIMEOUT, admin.list_transactions()).await.ok()?.ok()
+    /// Asks about transactions and queues, through the client that [`Self::groups`] has connected.
+    pub(crate) async fn workloads(&self) -> Workloads {
+        let mut found = Workloads::default();
+        let Some(client) = &self.client else { return found };
+        let (admin, now) = (client.admin(), self.context.now());
+        let (open, has_all) = tokio::join!(
+            tokio::time::timeout(HINT_TIMEOUT, admin.list_transactions()),
+            tokio::time::timeout(self.timeout, count_dead_letters(client, &mut found.dead_letters))
+        );
+        found.dead_letters.sort();
+        found.has_all_queues = has_all == Ok(true);
+        found.transactions = open.ok().and_then(Result::ok).map(|all| {
+            all.into_iter()
+                .map(|it| (it.transactional_id, now.millis_since(it.started_at)))
+                .collect()
+        });
+        found
     }
 
     /// Returns whether all groups were described.
@@ -218,6 +232,27 @@ fn newer_view<'a>(
     let [old, new] =
         [first, newest].map(|view| view.nodes.iter().map(|it| (&it.node, it.metadata_voter)));
     (newest.metadata_index > first.metadata_index && old.ne(new)).then_some(newest)
+}
+
+/// Adds the queues as they answer. Returns whether all of them were counted.
+async fn count_dead_letters(client: &Client, found: &mut Vec<(String, u64)>) -> bool {
+    let Ok(queues) = client.list_queues().await else { return false };
+    let mut is_complete = queues.len() <= CHECKED_QUEUES;
+    let asked = stream::iter(queues)
+        .take(CHECKED_QUEUES)
+        .map(async |it| client.queue(&it.name).describe().await);
+    let mut asked = pin!(asked.buffer_unordered(limits::SURVEY_GROUPS_IN_PARALLEL));
+    while let Some(answer) = asked.next().await {
+        is_complete &=
+            answer.as_ref().is_ok_and(|it| it.partitions.iter().all(|it| it.error.is_none()));
+        found.extend(answer.map(|it| {
+            (
+                it.definition.name,
+                it.partitions.iter().map(|it| it.dead).fold(0, u64::saturating_add),
+            )
+        }));
+    }
+    is_complete
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ mod nodes;
 mod partitions;
 #[cfg(test)]
 mod tests;
+mod workloads;
 
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use self::findings::Subject;
 pub use self::findings::{Findings, FindingsJson};
+pub use self::workloads::{CHECKED_QUEUES, Workloads};
 use crate::numbers::count;
 use crate::objects::{ClusterJson, GroupJson, NodeJson, ReasonJson};
 

@@ -9,7 +9,7 @@ use duramen_command::error::CliError;
 use duramen_command::render::{RenderArgs, Renderer, Shown};
 use duramen_command::signals::Signals;
 use duramen_command::{output, values};
-use duramen_report::time::TimeSpec;
+use duramen_types::time::TimeSpec;
 
 /// Options of `duramen group replay`.
 #[derive(Debug, Args)]

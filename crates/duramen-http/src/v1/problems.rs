@@ -36,25 +36,36 @@ pub(super) async fn get(context: Context, _: Nothing, _: Nothing) -> Reply<Findi
         Ok((survey(&context).await?, first))
     };
     let mut queues = queues::definitions(&context)?;
-    let has_all_queues = queues.len() <= limits::CHECKED_QUEUES;
-    queues.truncate(limits::CHECKED_QUEUES);
-    let (nodes, groups, queues) = tokio::join!(
+    let has_all_queues = queues.len() <= doctor::CHECKED_QUEUES;
+    queues.truncate(doctor::CHECKED_QUEUES);
+    let (nodes, groups, queues, transactions) = tokio::join!(
         Box::pin(surveying),
         Box::pin(groups::all_health(&context)),
-        Box::pin(queues::rows(&context, queues))
+        Box::pin(queues::rows(&context, queues)),
+        transactions(&context)
     );
     let ((nodes, earlier), (groups, has_all_groups)) = (nodes?, groups?);
     let mut findings = doctor::diagnose(&nodes, &earlier, &groups);
-    for queue in queues.iter().filter(|queue| queue.dead > 0) {
-        findings.add_dead_letters(&queue.name, queue.dead);
-    }
+
     if !has_all_groups {
         findings.add_unchecked("some consumer groups could not be described");
     }
-    if !has_all_queues || queues.iter().any(|queue| !queue.is_complete) {
-        findings.add_unchecked("some queues were not checked for dead letters");
-    }
+    let has_all_queues = has_all_queues && queues.iter().all(|queue| queue.is_complete);
+    let dead_letters = queues.into_iter().map(|queue| (queue.name, queue.dead)).collect();
+    doctor::Workloads { transactions, dead_letters, has_all_queues }.check(&mut findings);
     Ok(findings.json(limits::FINDING_LINES))
+}
+
+async fn transactions(context: &Context) -> Option<Vec<(String, u64)>> {
+    let listing = context.broker.transactions().list_transactions(&context.session);
+    let listed = tokio::time::timeout(limits::SURVEY_TIMEOUT, listing).await.ok()?.ok()?;
+    let now = context.shared.env.clock.now();
+    Some(
+        listed
+            .iter()
+            .map(|it| (it.transaction.id.to_string(), now.millis_since(it.started_at)))
+            .collect(),
+    )
 }
 
 async fn survey(context: &Context) -> Reply<Vec<SurveyedNode>> {

@@ -97,6 +97,11 @@ impl Findings {
         self.0.keys().any(|check| check.severity != Severity::Note)
     }
 
+    /// Whether any finding is critical.
+    pub fn is_critical(&self) -> bool {
+        self.0.keys().any(|check| check.severity == Severity::Critical)
+    }
+
     /// Returns each finding with at most `examples` affected objects.
     pub fn json(&self, examples: usize) -> FindingsJson {
         let all = self.0.iter().map(|(check, lines)| {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use indicatif::HumanBytes;
+use indicatif::DecimalBytes;
 
 use super::findings::{Findings, Subject};
 use super::{NodeReport, SurveyedNode, checks};
@@ -67,7 +67,7 @@ fn check_disk(id: u64, report: &NodeReport, findings: &mut Findings) {
     if let Some(free) = report.disk_free_bytes {
         let reserve = report.disk_reserve_bytes;
         let days = free.saturating_sub(reserve).checked_div(report.disk_growth_bytes_per_day);
-        let text = format!("node {id}: {} free", HumanBytes(free));
+        let text = format!("node {id}: {} free", DecimalBytes(free));
         if free < reserve {
             findings.add_for(checks::DISK_FULL, Subject::node(id), text);
         } else if let Some(days @ ..LOW_DISK_DAYS) = days {
