@@ -392,7 +392,10 @@ fn print(findings: &[Finding], disagreements: &[String]) -> Result<(), CliError>
             finding.end_offset.to_string(),
             finding.chain.clone(),
             state,
-            finding.dir.clone(),
+            // The name of a replica's directory would repeat the first column.
+            data_dir(finding.dir.as_ref())
+                .filter(|it| !it.as_os_str().is_empty())
+                .map_or_else(|| finding.dir.clone(), |it| it.display().to_string()),
         ]
     });
     let header = ["PARTITION", "ENTRIES", "RECORDS", "END", "END OFFSET", "CHAIN", "STATE", "DIR"];
