@@ -10,7 +10,7 @@ from secured import HOST, HTTP, Servers, wait_for
 TOPIC, GROUP, QUEUE = "/v1/topics/{topic}", "/v1/groups/{group}", "/v1/queues/{queue}"
 PARTITION = TOPIC + "/partitions/{partition}"
 ACLS = {"acls": [{"user": "bob", "operation": "read", "kind": "topic", "name": "other"}]}
-VALUES = {"topic": "t", "group": "g", "queue": "q", "partition": 0, "offset": 0, "member": "m", "user": "bob", "node": 3}
+VALUES = {"topic": "t", "group": "g", "queue": "q", "partition": 0, "offset": 0, "member": "m", "user": "bob", "node": 3, "exchange": "e"}
 
 # Each route with the permissions that it needs, its body, and the error that an allowed call gets.
 TABLE = [
@@ -18,6 +18,14 @@ TABLE = [
     ("GET /v1/cluster", ""),
     ("GET /v1/problems", "describe cluster"),
     ("GET /v1/history", "describe cluster"),
+    ("GET /v1/connections", "describe cluster"),
+    ("GET /v1/time?text=now", ""),
+    ("GET /v1/exchanges", ""),
+    ("GET /v1/exchanges/{exchange}/bindings", "describe queue"),
+    ("GET /v1/schemas", ""),
+    ("GET /v1/schema?subject=t-value", "describe topic", None, "INVALID_REQUEST"),
+    ("GET /v1/transactions", ""),
+    ("POST /v1/transactions/abort", "write transactional-id", {"transactional_id": "x", "number": 0}, "INVALID_REQUEST"),
     ("GET /v1/nodes", "describe cluster"),
     ("POST /v1/nodes/{node}/keep", "alter cluster"),
     ("DELETE /v1/nodes/{node}", "alter cluster", None, "INVALID_REQUEST"),
@@ -25,6 +33,7 @@ TABLE = [
     ("PATCH " + TOPIC, "alter-configs topic", {"set": {"retention.ms": "9999999"}}),
     ("PATCH " + TOPIC, "alter topic", {"partitions": 2}),
     (f"GET {TOPIC}/history", "describe topic"),
+    (f"GET {TOPIC}/groups", "describe topic"),
     (f"POST {TOPIC}/records", "write topic", b"x"),
     (f"POST {TOPIC}/produce", "write topic", {"records": [{"partition": 0}]}),
     (f"GET {TOPIC}/records", "read topic"),
@@ -44,6 +53,11 @@ TABLE = [
     (f"POST {QUEUE}/redrive", "alter queue"),
     (f"POST {QUEUE}/drop", "alter queue"),
     (f"DELETE {QUEUE}/job", "alter queue"),
+    (f"GET {QUEUE}/history", "describe queue"),
+    (f"GET {QUEUE}/bindings", "describe queue"),
+    (f"POST {QUEUE}/purge", "alter queue, read topic"),
+    ("DELETE " + QUEUE, "delete queue"),
+    ("POST /v1/queues", "create queue, read topic", {"name": "q", "topics": ["t"]}),
     ("GET /v1/users", "describe cluster"),
     ("POST /v1/users", "alter cluster", {"user": "bob"}),
     ("PUT /v1/users/{user}/password", "alter cluster", {"password": "a long password"}),

@@ -62,6 +62,11 @@ pub(crate) async fn answer(node: Arc<Node>, request: ManagementRequest) -> (u16,
     (status, body.to_string().into())
 }
 
+/// Returns the arguments of a binding as JSON text.
+pub(crate) fn arguments(binding: &duramen_topology::Binding) -> String {
+    format::of_binding(binding)["arguments"].to_string()
+}
+
 impl Call {
     async fn route(&self) -> Answer {
         let parts = self.request.path.trim_end_matches('/').split('/');

@@ -157,6 +157,10 @@ impl AmqpListener for Node {
         self.usage.local(queue)
     }
 
+    fn arguments(&self, binding: &duramen_topology::Binding) -> String {
+        management::arguments(binding)
+    }
+
     fn manage(self: Arc<Self>, request: ManagementRequest) -> BoxFuture<'static, (u16, Bytes)> {
         Box::pin(management::answer(self, request))
     }

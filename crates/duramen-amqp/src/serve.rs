@@ -37,7 +37,7 @@ pub fn serve<'a>(
         node.broker.queues().set_memory_limit(options.exclusive_bytes);
         node.broker.housekeeping().set_amqp_listener(Arc::<Node>::downgrade(&node));
         let sweeper = env.tasks.request("amqp-sweeper", sweeper::sweep(Arc::clone(&node)));
-        let mut incoming = Incoming::new(listener, None, node.broker.admission());
+        let mut incoming = Incoming::new(listener, None, node.broker.admission("amqp"));
         // Connections end early, while the broker can still requeue their messages.
         let announced = async {
             while !node.broker.housekeeping().is_stopping() {

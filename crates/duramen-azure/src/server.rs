@@ -32,7 +32,7 @@ pub fn serve<'a>(
     Box::pin(async move {
         let (acceptor, memory) =
             (broker.gate().acceptor().clone(), Arc::clone(broker.client_memory()));
-        let incoming = Incoming::new(listener, None, broker.admission());
+        let incoming = Incoming::new(listener, None, broker.admission("azure"));
         let server = Arc::new(Server { env: env.clone(), broker });
         http1::serve(&env.tasks, incoming, acceptor, memory, server, shutdown).await;
     })

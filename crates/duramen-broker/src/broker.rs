@@ -158,8 +158,8 @@ impl Broker {
 
     /// Returns how a listener other than gRPC counts its connections: see [`Self::take_place`].
     #[must_use]
-    pub fn admission(&self) -> Admission {
-        Admission::Clients(Arc::clone(self.places()), Share::Most)
+    pub fn admission(&self, protocol: &'static str) -> Admission {
+        Admission::Clients(Arc::clone(self.places()), Share::Most, protocol)
     }
 
     /// Returns the places for the connections of all listeners.

@@ -27,6 +27,7 @@ mod queues;
 pub mod recovery;
 mod retention;
 mod schemas;
+mod series;
 mod topics;
 mod transactions;
 mod users;
@@ -41,7 +42,7 @@ pub use admin::Admin;
 pub use admin::balance::{BalanceDescription, MoveKind};
 pub use admin::cluster::{ClusterDescription, Finalized, NodeDescription};
 pub use admin::diagnosis::{NodeDiagnosis, PartitionReport};
-pub use admin::history::{NodeSample, Samples};
+pub use admin::history::NodeSample;
 pub use admin::moves::MoveRequest;
 pub use admin::sizes::ReplicaSize;
 pub use admin::topic_state::{FollowerState, PartitionState, ReplicaState, TopicState};
@@ -87,6 +88,7 @@ pub use queues::{
     hashed_id, random_id,
 };
 pub use schemas::{SchemaError, SchemaReader, Schemas};
+pub use series::Samples;
 pub use topics::replacement::{ReplacementDescription, ReplacementState};
 pub use topics::routes::{ClusterRoutes, PartitionRoute, TopicRoutes};
 pub use topics::{ConfigValue, PartitionDescription, TopicDescription, Topics};

@@ -7,6 +7,7 @@ mod admitted;
 mod background;
 mod consumers;
 mod format;
+mod history;
 mod inspect;
 mod jobs;
 mod leader;
@@ -51,6 +52,7 @@ pub struct Queues {
     topics: Arc<Topics>,
     shared: Arc<NodeQueues>,
     in_memory: Arc<InMemory>,
+    history: Arc<history::History>,
     /// Limits how many dispatchers read and decompress at the same time.
     rounds: Arc<ComputeSlots>,
 }
@@ -64,6 +66,7 @@ impl Queues {
             topics,
             shared: Arc::default(),
             in_memory: Arc::default(),
+            history: Arc::default(),
             rounds: Arc::new(rounds),
         }
     }

@@ -254,10 +254,9 @@ impl fmt::Display for Named<'_> {
             }
             R::Stalled { partition, holder, committed, lag, for_ms } => write!(
                 f,
-                "{holder} holds {}, which has stayed at {committed} for {}, {} behind",
+                "{holder} holds {}, which has stayed at {committed} for {}, {lag} records behind",
                 self.partition(*partition),
-                Span(*for_ms),
-                records(*lag)
+                Span(*for_ms)
             ),
             R::BelowLogStart { partition, committed, log_start } => write!(
                 f,
@@ -275,15 +274,10 @@ impl fmt::Display for Named<'_> {
             R::Reading { partition, holder, lag, committed_ago_ms } => {
                 let (partition, ago) = (self.partition(*partition), Span(*committed_ago_ms));
                 write!(f, "{holder} reads {partition}, committed {ago} ago")?;
-                lag.iter().try_for_each(|lag| write!(f, ", {} behind", records(*lag)))
+                lag.iter().try_for_each(|lag| write!(f, ", {lag} records behind"))
             }
         }
     }
-}
-
-/// Formats a number of records.
-fn records(count: u64) -> String {
-    if count == 1 { "1 record".to_owned() } else { format!("{count} records") }
 }
 
 /// Formats a duration in milliseconds.

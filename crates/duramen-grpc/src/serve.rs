@@ -116,7 +116,7 @@ pub fn serve_with<'a>(
         let routes = protect(routes.routes(), &broker);
         let acceptor = broker.gate().acceptor().clone();
         let memory = Some(Arc::clone(broker.client_memory()));
-        let admission = Admission::Clients(Arc::clone(broker.places()), Share::All);
+        let admission = Admission::Clients(Arc::clone(broker.places()), Share::All, "grpc");
         let options = ServerOptions { admission, memory, acceptor, external };
         duramen_net::serve(env.tasks.clone(), listener, routes, options, shutdown).await;
         drop(watched);

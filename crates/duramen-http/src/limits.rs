@@ -45,8 +45,11 @@ pub const FINDING_LINES: usize = 100;
 /// Groups that are checked for problems. Their names are sent to every node in one message.
 pub const CHECKED_GROUPS: usize = 5_000;
 
-/// Queues that are checked for dead letters. Each needs a call for each of its partitions.
-pub const CHECKED_QUEUES: usize = 200;
+/// Rows of a list that can be sorted by a figure. The figures of all of them must be collected.
+pub const SORTED_ROWS: usize = 5_000;
+
+/// Connections that a node lists, in one message.
+pub const LISTED_CONNECTIONS: usize = 5_000;
 
 /// Requests that hold the answers of all nodes in memory at the same time. Others wait.
 pub const SURVEYS_IN_PARALLEL: usize = 8;

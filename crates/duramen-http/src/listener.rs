@@ -91,7 +91,7 @@ pub async fn serve(
         let Admitted { connection, peer, stopping, .. } = admitted;
         let reservation = make_room(&mut places, || broker.get()?.take_place());
         let connection = match reservation.clone() {
-            Some(place) => place.occupy(connection),
+            Some(place) => place.for_client("http", peer).occupy(connection),
             None => connection,
         };
         let (broker, pages, is_trusted) = (Arc::clone(&broker), Arc::clone(&pages), Arc::default());

@@ -1,8 +1,10 @@
 //! The JSON API under `/v1`: its routes, and the steps that they share.
 
 mod access;
+mod connections;
 mod context;
 mod error;
+mod exchanges;
 mod explain;
 mod groups;
 mod history;
@@ -18,8 +20,11 @@ mod queues;
 mod records;
 mod reset;
 mod route;
+mod schemas;
 mod session;
+mod time;
 mod topics;
+mod transactions;
 
 use std::sync::Arc;
 
@@ -120,12 +125,15 @@ fn routes() -> Vec<Route> {
         route("DELETE /v1/nodes/{node}", nodes::remove, "Starts the removal of a node"),
         route("POST /v1/nodes/{node}/keep", nodes::keep, "Cancels the removal of a node"),
         route("POST /v1/nodes/{node}/hand-over", nodes::hand_over, "Moves a node's leaderships to others"),
+        route("GET /v1/connections", connections::list, "Lists the connections of clients"),
+        route("GET /v1/time", time::get, "Says how a time is understood"),
         route("GET /v1/topics", topics::list, "Lists the topics"),
         route("POST /v1/topics", topics::create, "Creates a topic"),
         route("GET /v1/topics/{topic}", topics::get, "Describes a topic"),
         route("PATCH /v1/topics/{topic}", topics::alter, "Changes settings, then adds partitions"),
         route("DELETE /v1/topics/{topic}", topics::delete, "Deletes a topic and its records"),
         route("GET /v1/topics/{topic}/history", history::topic, "Returns the rates of the last hour"),
+        route("GET /v1/topics/{topic}/groups", groups::readers::list, "Lists the groups of a topic with their lag in it"),
         route("GET /v1/topics/{topic}/records", records::read, "Reads, searches or follows records"),
         route("POST /v1/topics/{topic}/records", produce::raw, "Stores the body as the value of a record").guarded(produce::authorize),
         route("POST /v1/topics/{topic}/produce", produce::json, "Stores records").guarded(produce::authorize),
@@ -143,12 +151,23 @@ fn routes() -> Vec<Route> {
         route("GET /v1/explain", explain::get, "Says why a group has not received a record"),
         route("GET /v1/queues", queues::list, "Lists the queues"),
         route("GET /v1/queues/{queue}", queues::get, "Describes a queue"),
+        route("POST /v1/queues", queues::change::create, "Creates a queue"),
+        route("DELETE /v1/queues/{queue}", queues::change::delete, "Deletes a queue, but not its topics"),
+        route("POST /v1/queues/{queue}/purge", queues::change::purge, "Removes all messages and dead letters"),
+        route("GET /v1/queues/{queue}/history", history::queue, "Returns the counts and rates of the last hour"),
+        route("GET /v1/queues/{queue}/bindings", exchanges::of_queue, "Lists the bindings to a queue"),
         route("GET /v1/queues/{queue}/messages", queues::messages::peek, "Shows messages without leasing them"),
         route("GET /v1/queues/{queue}/messages/{topic}/{partition}/{offset}", queues::messages::one, "Shows a whole message"),
         route("GET /v1/queues/{queue}/explain", queues::messages::explain, "Says why a message is not delivered"),
         route("POST /v1/queues/{queue}/redrive", queues::jobs::redrive, "Starts to deliver dead letters again"),
         route("POST /v1/queues/{queue}/drop", queues::jobs::drop, "Starts to remove dead letters"),
         route("DELETE /v1/queues/{queue}/job", queues::jobs::stop, "Stops a redrive or a drop"),
+        route("GET /v1/exchanges", exchanges::list, "Lists the exchanges and virtual hosts"),
+        route("GET /v1/exchanges/{exchange}/bindings", exchanges::of_exchange, "Lists the bindings from and to an exchange"),
+        route("GET /v1/schemas", schemas::list, "Lists the subjects of the schema registry"),
+        route("GET /v1/schema", schemas::get, "Returns a version of a subject"),
+        route("GET /v1/transactions", transactions::list, "Lists the unfinished transactions, oldest first"),
+        route("POST /v1/transactions/abort", transactions::abort, "Aborts a transaction, and fences its producer"),
         route("GET /v1/users", access::users, "Lists the users"),
         route("POST /v1/users", access::create_user, "Creates a user"),
         route("DELETE /v1/users/{user}", access::delete_user, "Deletes a user"),

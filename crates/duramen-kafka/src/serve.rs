@@ -26,7 +26,8 @@ pub fn serve<'a>(
     mut shutdown: Boxed<'a>,
 ) -> Boxed<'a> {
     Box::pin(async move {
-        let mut incoming = Incoming::new(listener, options.external.take(), broker.admission());
+        let mut incoming =
+            Incoming::new(listener, options.external.take(), broker.admission("kafka"));
         let share = Arc::default();
         let warnings = Arc::<LogLimit>::default();
         let session_room = Arc::new(Semaphore::new(limits::FETCH_SESSIONS_PARTITIONS_MAX));

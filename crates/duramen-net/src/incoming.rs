@@ -26,7 +26,8 @@ pub enum Admission {
     #[default]
     Unlimited,
     /// Each needs a place.
-    Clients(Arc<Places>, Share),
+    /// The text names the protocol.
+    Clients(Arc<Places>, Share, &'static str),
     /// Each needs a place until its first call. Nodes must always be able to connect, so the
     /// listener has spare places, in which a new connection displaces the oldest one.
     Nodes(Arc<Places>),
@@ -109,7 +110,7 @@ impl Incoming {
                 }
             };
             let others = self.stop.receiver_count();
-            if let Some((connection, until_call)) = self.admit(connection).await {
+            if let Some((connection, until_call)) = self.admit(connection, peer).await {
                 let stopping = self.stop.subscribe();
                 return Admitted { connection, peer, side, stopping, others, until_call };
             }
@@ -124,11 +125,15 @@ impl Incoming {
     }
 
     /// Returns the connection in its place, and that place if the first call releases it.
-    async fn admit(&mut self, connection: Connection) -> Option<(Connection, Option<Place>)> {
+    async fn admit(
+        &mut self,
+        connection: Connection,
+        peer: SocketAddr,
+    ) -> Option<(Connection, Option<Place>)> {
         match &self.admission {
             Admission::Unlimited => Some((connection, None)),
-            Admission::Clients(places, share) => {
-                Some((places.take(*share)?.occupy(connection), None))
+            Admission::Clients(places, share, protocol) => {
+                Some((places.take(*share)?.for_client(protocol, peer).occupy(connection), None))
             }
             Admission::Nodes(places) => {
                 let place = match self.spare.take(Share::All).or_else(|| places.take(Share::Most)) {

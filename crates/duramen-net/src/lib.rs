@@ -41,7 +41,7 @@ pub use incoming::{Admission, Admitted, Incoming};
 pub use log_limit::LogLimit;
 pub use memory::{Account, Charge, ClientMemory, MemoryLimits, charged};
 #[cfg(feature = "server")]
-pub use places::{Place, Places, Share};
+pub use places::{Occupant, Place, Places, Share};
 #[cfg(feature = "server")]
 pub use remote::{Certificate, Remote};
 #[cfg(feature = "server")]

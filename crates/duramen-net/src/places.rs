@@ -3,14 +3,17 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::task::{Context, Poll};
 
 use duramen_env::Connection;
 use duramen_env::panics::lock;
 use tokio::io::{AsyncRead as _, ReadBuf};
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use crate::filtered::Filter;
 use crate::flag::Flag;
@@ -51,6 +54,20 @@ struct Holder {
     revoked: Arc<Flag>,
     /// Completes when the place is dropped.
     dropped: oneshot::Receiver<()>,
+    client: Option<Arc<Occupant>>,
+}
+
+/// The client in a place.
+#[derive(Debug)]
+pub struct Occupant {
+    /// The name of the listener.
+    pub protocol: &'static str,
+    /// The client's address.
+    pub peer: SocketAddr,
+    /// When it has connected.
+    pub since: Instant,
+    /// The bytes that it has sent.
+    pub received_bytes: AtomicU64,
 }
 
 impl Places {
@@ -77,8 +94,20 @@ impl Places {
         let (number, revoked) = (state.next_number, Arc::<Flag>::default());
         let (_open, dropped) = oneshot::channel();
         state.next_number += 1;
-        state.taken.insert(number, Holder { revoked: Arc::clone(&revoked), dropped });
-        Some(Place(Arc::new(Taken { places: Arc::clone(self), number, revoked, _open })))
+        state.taken.insert(number, Holder { revoked: Arc::clone(&revoked), dropped, client: None });
+        Some(Place(Arc::new(Taken {
+            places: Arc::clone(self),
+            number,
+            revoked,
+            client: OnceLock::new(),
+            _open,
+        })))
+    }
+
+    /// Returns the connected clients, oldest first.
+    #[must_use]
+    pub fn occupants(&self) -> Vec<Arc<Occupant>> {
+        lock(&self.0).taken.values().filter_map(|it| it.client.clone()).collect()
     }
 
     /// Changes the number of places. If more are taken, closes the oldest connections until the
@@ -121,10 +150,23 @@ struct Taken {
     places: Arc<Places>,
     number: u64,
     revoked: Arc<Flag>,
+    client: OnceLock<Arc<Occupant>>,
     _open: oneshot::Sender<()>,
 }
 
 impl Place {
+    /// Lists the place among the [occupants](Places::occupants).
+    #[must_use]
+    pub fn for_client(self, protocol: &'static str, peer: SocketAddr) -> Self {
+        let new = || {
+            Arc::new(Occupant { protocol, peer, since: Instant::now(), received_bytes: 0.into() })
+        };
+        if let Some(holder) = lock(&self.0.places.0).taken.get_mut(&self.0.number) {
+            holder.client = Some(Arc::clone(self.0.client.get_or_init(new)));
+        }
+        self
+    }
+
     /// Returns a connection that holds the place, and that fails if the place is revoked.
     #[must_use]
     pub fn occupy(self, connection: Connection) -> Connection {
@@ -158,7 +200,14 @@ impl Filter for Place {
     ) -> Poll<io::Result<()>> {
         self.0.revoked.reader.register(context.waker());
         self.check()?;
-        inner.poll_read(context, buffer)
+        let before = buffer.filled().len();
+        let read = inner.poll_read(context, buffer);
+        if let Some(client) = self.0.client.get() {
+            client
+                .received_bytes
+                .fetch_add((buffer.filled().len() - before) as u64, Ordering::Relaxed);
+        }
+        read
     }
 
     fn check(&self) -> io::Result<()> {

@@ -50,7 +50,7 @@ pub fn serve<'a>(
         let routes = AxumRouter::new().fallback_service(Router(node)).into();
         let acceptor = broker.gate().acceptor().clone();
         let memory = Some(Arc::clone(broker.client_memory()));
-        let admission = broker.admission();
+        let admission = broker.admission("pubsub");
         let options = ServerOptions { admission, memory, acceptor, external: None };
         let shutdown = async {
             shutdown.await;

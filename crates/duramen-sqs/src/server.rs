@@ -35,7 +35,7 @@ pub fn serve<'a>(
             (broker.gate().acceptor().clone(), Arc::clone(broker.client_memory()));
         let (moves, unverified) =
             (MoveTasks::default(), Semaphore::new(limits::UNVERIFIED_BYTES_MAX));
-        let incoming = Incoming::new(listener, None, broker.admission());
+        let incoming = Incoming::new(listener, None, broker.admission("sqs"));
         let server = Arc::new(Server { env: env.clone(), broker, moves, unverified });
         http1::serve(&env.tasks, incoming, acceptor, memory, server, shutdown).await;
     })

@@ -1,9 +1,7 @@
 //! The last hour of a node's rates, latencies and free space, and of the lag of its groups.
 //!
-//! A step is the cluster's time divided by [`limits::HISTORY_STEP_MS`], so the samples of all nodes
+//! A step is the cluster's time divided by [`crate::limits::HISTORY_STEP_MS`], so the samples of all nodes
 //! line up. The history is in memory, and starts empty.
-
-mod series;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -14,20 +12,15 @@ use duramen_group::GroupName;
 use duramen_types::{TopicId, TopicPartition};
 use tokio::time::Instant;
 
-use self::series::{Series, Table};
 use super::Admin;
 use crate::access::authorize::{Operation, Resource};
 use crate::access::serving_node::ServingNode;
 use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::groups::{self, Lag};
-use crate::limits;
 use crate::log::partition::WriteQueue;
 use crate::log::traffic::Traffic;
-
-pub use self::series::Samples;
-
-const STEP_MS: u64 = limits::HISTORY_STEP_MS as u64;
+use crate::series::{STEP_MS, Samples, Series, Table, float, next_step, now_ms};
 
 /// Produced records, produced bytes and read bytes per second, the 99th percentiles of produce
 /// requests and of syncs in milliseconds, and free bytes. An unknown value is NaN.
@@ -135,27 +128,9 @@ impl Admin {
     }
 }
 
-fn now_ms(local: &ServingNode) -> u64 {
-    u64::try_from(local.host.time().now().as_millis()).unwrap_or(0)
-}
-
-/// Waits until the next step begins, and returns it.
-async fn next_step(local: &ServingNode) -> u64 {
-    let now = now_ms(local);
-    // The last wait may have ended just before its step.
-    let step = (now + STEP_MS / 10) / STEP_MS + 1;
-    tokio::time::sleep(Duration::from_millis(step * STEP_MS - now)).await;
-    step
-}
-
 /// Returns the traffic between two totals. A replica that was opened again starts at zero.
 fn growth(earlier: Option<&Traffic>, now: &Traffic) -> [u64; 3] {
     let counters = |it: &Traffic| [it.produced_records, it.produced_bytes, it.read_bytes];
     let (earlier, now) = (earlier.map(counters).unwrap_or_default(), counters(now));
     std::array::from_fn(|at| now[at].checked_sub(earlier[at]).unwrap_or(now[at]))
-}
-
-#[expect(clippy::cast_precision_loss, reason = "seven digits are enough for a chart")]
-const fn float(number: u64) -> f32 {
-    number as f32
 }

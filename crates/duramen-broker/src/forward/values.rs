@@ -128,6 +128,18 @@ pub struct ListedTransaction {
     pub participants: u32,
 }
 
+impl ListedTransaction {
+    /// Returns the name of its state.
+    #[must_use]
+    pub const fn state(&self) -> &'static str {
+        match self.verdict {
+            None => "open",
+            Some(Verdict::Commit) => "committing",
+            Some(Verdict::Abort) => "aborting",
+        }
+    }
+}
+
 /// The AMQP consumers of a queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Consumers {

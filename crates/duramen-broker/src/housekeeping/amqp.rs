@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use duramen_boxed::boxed;
+use duramen_topology::Binding;
 use duramen_types::{FeatureLevel, NodeId, QueueId};
 use futures::future::BoxFuture;
 
@@ -20,6 +21,9 @@ use crate::limits;
 pub trait AmqpListener: fmt::Debug + Send + Sync {
     /// Returns its consumers of a queue.
     fn consumers(&self, queue: QueueId) -> Consumers;
+
+    /// Returns the arguments of a binding as JSON text.
+    fn arguments(&self, binding: &Binding) -> String;
 
     /// Answers a request of RabbitMQ's management API with a status and JSON.
     fn manage(self: Arc<Self>, request: ManagementRequest) -> BoxFuture<'static, (u16, Bytes)>;

@@ -27,9 +27,6 @@ pub const HISTORY_STEPS: usize = 360;
 /// Groups, and also topics, whose history a node keeps. Each kind needs 3 MB.
 pub const HISTORY_SERIES_MAX: usize = 1_000;
 
-/// How often the state of queues is written to the metrics.
-pub const LAG_INTERVAL: Duration = Duration::from_secs(10);
-
 /// Interval at which a node starts the dispatchers of partitions that it has begun to lead.
 pub const QUEUES_INTERVAL: Duration = Duration::from_secs(1);
 

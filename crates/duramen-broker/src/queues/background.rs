@@ -9,8 +9,10 @@ use duramen_types::{FeatureLevel, LedgerId, TopicPartition};
 use tokio::time::sleep;
 
 use super::Queues;
+use super::history::Report;
 use crate::access::serving_node::ServingNode;
 use crate::parallel::in_parallel;
+use crate::series::next_step;
 use crate::{limits, metrics};
 
 impl Queues {
@@ -27,19 +29,31 @@ impl Queues {
         };
         let reporting = async {
             loop {
-                sleep(limits::LAG_INTERVAL).await;
-                in_parallel(reported(local).into_iter().map(|it| self.report(local, it))).await;
+                let step = next_step(local).await;
+                let reports =
+                    in_parallel(reported(local).into_iter().map(|it| self.report(local, it))).await;
+                // At the limit, the sums would lack partitions.
+                if reports.len() < limits::QUEUE_METRICS_MAX {
+                    self.history.record(step, reports.into_iter().flatten());
+                }
             }
         };
         tokio::join!(starting, reporting);
     }
 
-    async fn report(&self, local: &Arc<ServingNode>, (id, ledger, labels): Labeled) {
-        if let Ok(Reply::Summary(summary)) =
+    async fn report(
+        &self,
+        local: &Arc<ServingNode>,
+        (id, ledger, labels): Labeled,
+    ) -> Option<Report> {
+        let Ok(Reply::Summary(summary)) =
             self.call_dispatcher(local, None, id, ledger, Call::Describe).await
-        {
-            metrics::queue(&labels, &summary, local.host.time().now());
-        }
+        else {
+            return None;
+        };
+        metrics::queue(&labels, &summary, local.host.time().now());
+        let [(_, queue), ..] = labels;
+        Some((queue, (id, ledger), *summary))
     }
 }
 

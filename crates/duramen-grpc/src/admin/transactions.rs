@@ -2,7 +2,7 @@
 
 use duramen_broker::{Broker, BrokerError, ListedTransaction, Session};
 use duramen_proto::v1;
-use duramen_transaction::{TransactionalId, Verdict};
+use duramen_transaction::TransactionalId;
 
 use crate::translate;
 
@@ -12,20 +12,12 @@ pub(super) fn response(listed: Vec<ListedTransaction>) -> v1::ListTransactionsRe
         number: it.transaction.number,
         producer_id: it.transaction.producer.id.get(),
         producer_epoch: it.transaction.producer.epoch.get().into(),
-        state: state(it.verdict).to_owned(),
+        state: it.state().to_owned(),
         start_time: it.started_at.as_millis(),
         timeout_ms: it.timeout_ms,
         partitions: it.participants,
     });
     v1::ListTransactionsResponse { transactions: transactions.collect() }
-}
-
-const fn state(verdict: Option<Verdict>) -> &'static str {
-    match verdict {
-        None => "open",
-        Some(Verdict::Commit) => "committing",
-        Some(Verdict::Abort) => "aborting",
-    }
 }
 
 pub(super) async fn abort(

@@ -1,5 +1,7 @@
 //! Lists, describes and deletes consumer groups. Only its coordinator knows a group.
 
+pub(super) mod readers;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -89,8 +91,8 @@ pub(super) fn group_name(text: &str) -> Reply<GroupName> {
 
 pub(super) async fn list(context: Context, query: ListQuery, _: Nothing) -> Reply<GroupList> {
     let _turn = context.shared.start_survey().await?;
-    let (all, nodes_missing, is_complete) = all(&context).await?;
-    let (mut groups, page) = query.page(all, |row| &row.group)?;
+    let (all, nodes_missing, is_complete) = gather(&context, &List {}).await?;
+    let (mut groups, page) = query.candidates(all, |row| &row.group)?;
     let mut health = health(&context, &groups).await?;
     for row in &mut groups {
         if let Some(GroupHealth { lag_records, lag_ms_max, stuck, .. }) = health.remove(&row.group)
@@ -99,20 +101,24 @@ pub(super) async fn list(context: Context, query: ListQuery, _: Nothing) -> Repl
                 (Some(lag_records), Some(lag_ms_max), stuck);
         }
     }
+    let (groups, page) = query.sorted(groups, page)?;
     Ok(GroupList { groups, page, nodes_missing, is_complete })
 }
 
 /// Returns the health of all groups, and whether none is missing.
 pub(super) async fn all_health(context: &Context) -> Reply<(Vec<GroupHealth>, bool)> {
-    let (groups, _, is_complete) = all(context).await?;
+    let (groups, _, is_complete) = gather(context, &List {}).await?;
     let health = health(context, &groups).await?;
     let is_complete = is_complete && health.len() == groups.len();
     Ok((health.into_values().collect(), is_complete))
 }
 
 /// Returns all groups by name, the nodes that did not answer, and whether all shards did.
-async fn all(context: &Context) -> Reply<(Vec<GroupRow>, Vec<u64>, bool)> {
-    let survey = context.ask_all(&List {}).await?;
+async fn gather(
+    context: &Context,
+    question: &impl Question<Answer = Coordinated>,
+) -> Reply<(Vec<GroupRow>, Vec<u64>, bool)> {
+    let survey = context.ask_all(question).await?;
     let (missing, lists) = (survey.nodes_missing(), || survey.answers.iter().map(|(_, list)| list));
     let is_complete =
         Some(lists().map(|it| it.shards).sum()) >= lists().map(|it| it.shard_count).max();

@@ -21,6 +21,7 @@ pub(super) enum History {
     Node,
     Topic(String),
     Group(String),
+    Queue(String),
 }
 
 /// The value at index `i` of a column belongs to the time `start + i * step_ms`.
@@ -68,6 +69,17 @@ pub(super) struct GroupHistory {
     lag_seconds: Column,
 }
 
+#[derive(Debug, Serialize, JsonSchema)]
+pub(super) struct QueueHistory {
+    #[serde(flatten)]
+    axis: Axis,
+    /// The backlog, and the messages that are ready, leased, waiting or parked.
+    open: Column,
+    dead: Column,
+    new_per_second: Column,
+    done_per_second: Column,
+}
+
 pub(super) async fn nodes(context: Context, _: Nothing, _: Nothing) -> Reply<ClusterHistory> {
     let (axis, mut answers) = collect(&context, &History::Node).await?;
     answers.sort_by_key(|(node, _)| *node);
@@ -98,6 +110,13 @@ pub(super) async fn group(context: Context, _: Nothing, _: Nothing) -> Reply<Gro
     let (axis, answers) = collect(&context, &History::Group(context.path("group")?)).await?;
     let [lag_records, lag_seconds] = [0, 1].map(|it| axis.column(&answers, it, f32::max));
     Ok(GroupHistory { axis, lag_records, lag_seconds })
+}
+
+pub(super) async fn queue(context: Context, _: Nothing, _: Nothing) -> Reply<QueueHistory> {
+    let (axis, answers) = collect(&context, &History::Queue(context.path("queue")?)).await?;
+    let [open, dead, new_per_second, done_per_second] =
+        [0, 1, 2, 3].map(|it| axis.column(&answers, it, |a, b| a + b));
+    Ok(QueueHistory { axis, open, dead, new_per_second, done_per_second })
 }
 
 async fn collect(context: &Context, question: &History) -> Reply<(Axis, Vec<(u64, Rows)>)> {
@@ -131,6 +150,7 @@ impl Question for History {
 
     async fn answer(&self, broker: &Broker, session: &Session) -> Reply<Rows> {
         Ok(match self {
+            Self::Queue(name) => rows(broker.queues().queue_history(session, name)?),
             Self::Node => rows(broker.admin().node_history(session)?),
             Self::Topic(name) => rows(broker.admin().topic_history(session, name)?),
             Self::Group(name) => rows(broker.admin().group_history(session, &group_name(name)?)?),

@@ -2,6 +2,7 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use super::ApiError;
 use super::route::Reply;
@@ -16,7 +17,9 @@ pub(super) struct ListQuery {
     /// The `next` of the previous page.
     after: Option<String>,
     /// A part of the name, in any case.
-    search: Option<String>,
+    pub(super) search: Option<String>,
+    /// For topics, groups, queues and connections: a field with a number, or `-FIELD` for the largest first.
+    sort: Option<String>,
 }
 
 /// The place of a page in its list.
@@ -29,12 +32,76 @@ pub(super) struct Page {
 }
 
 impl ListQuery {
-    pub(super) fn page<T>(&self, mut rows: Vec<T>, name: fn(&T) -> &str) -> Reply<(Vec<T>, Page)> {
+    pub(super) fn page<T>(&self, rows: Vec<T>, name: fn(&T) -> &str) -> Reply<(Vec<T>, Page)> {
+        if self.sort.is_some() {
+            return Err(ApiError::invalid("this list is always sorted by name"));
+        }
+        self.candidates(rows, name)
+    }
+
+    /// Returns the rows whose figures [`Self::sorted`] needs.
+    pub(super) fn candidates<T>(
+        &self,
+        mut rows: Vec<T>,
+        name: fn(&T) -> &str,
+    ) -> Reply<(Vec<T>, Page)> {
         let is_match = searcher(self.search.as_deref());
         rows.retain(|row| is_match(name(row)));
         rows.sort_by(|a, b| name(a).cmp(name(b)));
+        if self.sort.is_some() {
+            let (total, most) = (rows.len(), limits::SORTED_ROWS);
+            if total > most {
+                return Err(ApiError::invalid(format_args!(
+                    "at most {most} rows can be sorted; search first"
+                )));
+            }
+            return Ok((rows, Page { total, next: None }));
+        }
         let first = rows.partition_point(|row| Some(name(row)) <= self.after.as_deref());
         page(rows, first, self.limit, |_, row| name(row).to_owned())
+    }
+
+    /// Returns the page of the completed candidates.
+    pub(super) fn sorted<T: Serialize>(
+        &self,
+        rows: Vec<T>,
+        by_name: Page,
+    ) -> Reply<(Vec<T>, Page)> {
+        if self.sort.is_some() { self.in_order(rows) } else { Ok((rows, by_name)) }
+    }
+
+    /// Returns a page of selected rows, in the order of `sort` or else their own. Unknown figures come last.
+    pub(super) fn in_order<T: Serialize>(&self, rows: Vec<T>) -> Reply<(Vec<T>, Page)> {
+        let Some(sort) = &self.sort else { return self.by_position(rows) };
+        let (field, sign) = sort.strip_prefix('-').map_or((sort.as_str(), 1.0), |it| (it, -1.0));
+        let rank = |row: T| match serde_json::json!(row).get(field)? {
+            Value::Null => Some((f64::INFINITY, row)),
+            figure => Some((sign * figure.as_f64()?, row)),
+        };
+        let example = serde_json::json!(rows.first());
+        let fields: Vec<_> = example
+            .as_object()
+            .into_iter()
+            .flatten()
+            .filter(|it| it.1.is_number())
+            .map(|it| it.0)
+            .collect();
+        let ranked = rows.into_iter().map(rank).collect::<Option<Vec<_>>>();
+        let mut ranked = ranked.ok_or_else(|| {
+            ApiError::invalid(format_args!(
+                "sort must name a field with a number, such as {fields:?}"
+            ))
+        })?;
+        ranked.sort_by(|a, b| a.0.total_cmp(&b.0));
+        self.by_position(ranked.into_iter().map(|it| it.1).collect())
+    }
+
+    /// Returns a page of rows that are already selected and ordered.
+    pub(super) fn by_position<T>(&self, rows: Vec<T>) -> Reply<(Vec<T>, Page)> {
+        let first = self.after.as_deref().map_or(Ok(0), str::parse);
+        let first = first
+            .map_err(|_| ApiError::invalid("after must be the next of a page in the same order"))?;
+        page(rows, first, self.limit, |index, _| (index + 1).to_string())
     }
 }
 
@@ -83,6 +150,27 @@ mod tests {
         assert_eq!(list(&format!("search=A&limit={}", limits::ROWS_MAX)).unwrap(), "Ab,a 2 ");
         assert_eq!(
             [list("limit=0"), list(&format!("limit={}", limits::ROWS_MAX + 1))],
+            [None, None]
+        );
+    }
+
+    #[test]
+    fn rows_are_sorted_across_pages() {
+        let list = |query: &str, sizes: &[Option<u8>]| {
+            let query: ListQuery = serde_urlencoded::from_str(query).unwrap();
+            let rows = sizes.iter().map(|it| serde_json::json!({"size": it})).collect();
+            let (rows, page) =
+                query.candidates(rows, |_| "").and_then(|it| query.sorted(it.0, it.1)).ok()?;
+            Some((rows.iter().map(|it| it["size"].as_u64()).collect::<Vec<_>>(), page.next))
+        };
+        let sizes = [None, Some(2), Some(10)];
+        assert_eq!(
+            list("sort=-size&limit=2", &sizes),
+            Some((vec![Some(10), Some(2)], Some("2".into())))
+        );
+        assert_eq!(list("sort=size&after=1", &sizes), Some((vec![Some(10), None], None)));
+        assert_eq!(
+            [list("sort=age", &sizes), list("sort=size", &vec![None; limits::SORTED_ROWS + 1])],
             [None, None]
         );
     }

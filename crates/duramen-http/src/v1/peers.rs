@@ -17,7 +17,9 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::route::Reply;
-use super::{ApiError, Context, groups, history, nodes, offsets, partitions, problems, reset};
+use super::{
+    ApiError, Context, connections, groups, history, nodes, offsets, partitions, problems, reset,
+};
 use crate::limits;
 
 pub(super) trait Question: Serialize + DeserializeOwned + Send + Sync {
@@ -134,6 +136,8 @@ async fn dispatch(broker: &Broker, session: &Session, question: &[u8]) -> Reply<
     let (name, json) =
         str::from_utf8(question).ok().and_then(|it| it.split_once('\n')).unwrap_or_default();
     let answer = match name {
+        connections::Connected::NAME => answer::<connections::Connected>,
+        groups::readers::Readers::NAME => answer::<groups::readers::Readers>,
         groups::Act::NAME => answer::<groups::Act>,
         groups::Describe::NAME => answer::<groups::Describe>,
         groups::Health::NAME => answer::<groups::Health>,

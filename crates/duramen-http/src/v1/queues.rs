@@ -1,5 +1,6 @@
 //! Lists and describes queues.
 
+pub(super) mod change;
 pub(super) mod jobs;
 pub(super) mod messages;
 
@@ -61,6 +62,8 @@ pub(super) struct QueueJson {
     name: String,
     topics: Vec<QueueTopic>,
     settings: Vec<ConfigJson>,
+    /// The arguments with which an AMQP client has declared it.
+    arguments: BTreeMap<String, String>,
     partitions: Vec<QueuePartition>,
     /// The running redrive or drop, or else the latest one.
     job: Option<JobJson>,
@@ -92,8 +95,9 @@ enum QueuePartition {
 
 pub(super) async fn list(context: Context, query: ListQuery, _: Nothing) -> Reply<QueueList> {
     let _turn = context.shared.start_survey().await?;
-    let (queues, page) = query.page(definitions(&context)?, |queue| &queue.name)?;
-    Ok(QueueList { queues: rows(&context, queues).await, page })
+    let (queues, page) = query.candidates(definitions(&context)?, |queue| &queue.name)?;
+    let (queues, page) = query.sorted(rows(&context, queues).await, page)?;
+    Ok(QueueList { queues, page })
 }
 
 pub(super) fn definitions(context: &Context) -> Reply<Vec<QueueDefinition>> {
@@ -156,8 +160,12 @@ pub(super) async fn get(context: Context, _: Nothing, _: Nothing) -> Reply<Queue
             documentation: setting.expected.to_owned(),
         }
     });
+    let argument = |(key, value): (String, _)| {
+        Some((format!("x-{}", key.strip_prefix("label.amqp.x-")?), value))
+    };
     Ok(QueueJson {
         name,
+        arguments: queue.settings.into_iter().filter_map(argument).collect(),
         topics: topics(queue.topics),
         settings: settings.into(),
         job: JobJson::latest(&summaries),

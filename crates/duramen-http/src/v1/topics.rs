@@ -68,11 +68,12 @@ pub(super) struct TopicChange {
 
 pub(super) async fn list(context: Context, query: ListQuery, _: Nothing) -> Reply<TopicList> {
     let (names, page) =
-        query.page(context.broker.topics().topic_ids(&context.session)?, |it| &it.0)?;
+        query.candidates(context.broker.topics().topic_ids(&context.session)?, |it| &it.0)?;
     let _turn = context.shared.start_survey().await?;
     let (topics, nodes_missing) =
         merged(&context, names.into_iter().map(|it| it.0).collect()).await?;
-    Ok(TopicList { topics: topics.into_iter().map(row).collect(), page, nodes_missing })
+    let (topics, page) = query.sorted(topics.into_iter().map(row).collect(), page)?;
+    Ok(TopicList { topics, page, nodes_missing })
 }
 
 fn row(MergedTopic { name, replication_factor, rates, partitions }: MergedTopic) -> TopicRow {

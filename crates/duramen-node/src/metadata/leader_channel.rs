@@ -41,7 +41,7 @@ mod tests {
         let listener = env.net.listen("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let options = duramen_net::ServerOptions {
-            admission: Admission::Clients(Places::new(1), Share::All),
+            admission: Admission::Clients(Places::new(1), Share::All, "grpc"),
             ..Default::default()
         };
         let serving = duramen_net::serve(

@@ -1,21 +1,23 @@
 //! Series of samples in bounded memory.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
-use crate::limits::{HISTORY_SERIES_MAX, HISTORY_STEPS};
+use crate::access::serving_node::ServingNode;
+use crate::limits::{HISTORY_SERIES_MAX, HISTORY_STEP_MS, HISTORY_STEPS};
 
 /// Samples with their steps, oldest first. Steps without a sample are left out.
 pub type Samples<const N: usize> = Vec<(u64, [f32; N])>;
 
 /// The samples of consecutive steps, newest first. A gap is NaN.
 #[derive(Debug, Default)]
-pub(super) struct Series<const N: usize> {
+pub(crate) struct Series<const N: usize> {
     newest: u64,
     values: VecDeque<[f32; N]>,
 }
 
 impl<const N: usize> Series<N> {
-    pub(super) fn record(&mut self, step: u64, sample: [f32; N]) {
+    pub(crate) fn record(&mut self, step: u64, sample: [f32; N]) {
         let steps = |count: u64| usize::try_from(count).unwrap_or(usize::MAX);
         if step <= self.newest {
             // The clock was set back.
@@ -32,7 +34,7 @@ impl<const N: usize> Series<N> {
         self.newest = step;
     }
 
-    pub(super) fn samples(&self) -> Samples<N> {
+    pub(crate) fn samples(&self) -> Samples<N> {
         let all = (0..=self.newest).rev().zip(self.values.iter().copied());
         let mut known: Vec<_> = all.filter(|(_, it)| !it.iter().all(|it| it.is_nan())).collect();
         known.reverse();
@@ -42,21 +44,21 @@ impl<const N: usize> Series<N> {
 
 /// The series of topics or of groups.
 #[derive(Debug)]
-pub(super) struct Table<K> {
+pub(crate) struct Table<K, const N: usize = 2> {
     step: u64,
-    series: BTreeMap<K, Series<2>>,
+    series: BTreeMap<K, Series<N>>,
 }
 
-impl<K> Default for Table<K> {
+impl<K, const N: usize> Default for Table<K, N> {
     fn default() -> Self {
         Self { step: 0, series: BTreeMap::new() }
     }
 }
 
-impl<K: Ord> Table<K> {
+impl<K: Ord, const N: usize> Table<K, N> {
     /// Records the samples of a step. If there are too many series, those with the highest first
     /// value are kept, then those that exist already, and last those without a new sample.
-    pub(super) fn record(&mut self, step: u64, samples: impl Iterator<Item = (K, [f32; 2])>) {
+    pub(crate) fn record(&mut self, step: u64, samples: impl Iterator<Item = (K, [f32; N])>) {
         let mut earlier = std::mem::take(&mut self.series);
         let mut ranked: Vec<_> =
             samples.map(|(key, sample)| (earlier.remove(&key), key, sample)).collect();
@@ -71,14 +73,34 @@ impl<K: Ord> Table<K> {
             (step, current.chain(earlier).take(HISTORY_SERIES_MAX).collect());
     }
 
-    pub(super) fn samples(&self, key: &K) -> Samples<2> {
+    pub(crate) fn samples(&self, key: &K) -> Samples<N> {
         self.series.get(key).map(Series::samples).unwrap_or_default()
     }
 
     /// Returns the sample of the last recorded step.
-    pub(super) fn current(&self, key: &K) -> Option<[f32; 2]> {
+    pub(crate) fn current(&self, key: &K) -> Option<[f32; N]> {
         self.series.get(key).filter(|it| it.newest == self.step)?.values.front().copied()
     }
+}
+
+pub(crate) const STEP_MS: u64 = HISTORY_STEP_MS as u64;
+
+pub(crate) fn now_ms(local: &ServingNode) -> u64 {
+    u64::try_from(local.host.time().now().as_millis()).unwrap_or(0)
+}
+
+/// Waits until the next step begins, and returns it.
+pub(crate) async fn next_step(local: &ServingNode) -> u64 {
+    let now = now_ms(local);
+    // The last wait may have ended just before its step.
+    let step = (now + STEP_MS / 10) / STEP_MS + 1;
+    tokio::time::sleep(Duration::from_millis(step * STEP_MS - now)).await;
+    step
+}
+
+#[expect(clippy::cast_precision_loss, reason = "seven digits are enough for a chart")]
+pub(crate) const fn float(number: u64) -> f32 {
+    number as f32
 }
 
 #[cfg(test)]

@@ -1,0 +1,70 @@
+//! The last hour of the queues in the partitions that this node leads.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
+use duramen_env::panics::lock;
+use duramen_queue::{End, Summary};
+use duramen_types::{LedgerId, TopicPartition};
+
+use super::Queues;
+use crate::access::authorize::{Operation, Resource};
+use crate::access::session::Session;
+use crate::error::BrokerError;
+use crate::series::{STEP_MS, Samples, Table, float};
+
+/// The name of a queue, one of its ledgers, and the counts of that.
+pub(super) type Report = (String, (TopicPartition, LedgerId), Summary);
+
+#[derive(Debug, Default)]
+pub(super) struct History(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    table: Table<String, 4>,
+    step: u64,
+    /// The messages that each ledger had received and finished at that step.
+    totals: BTreeMap<(TopicPartition, LedgerId), [u64; 2]>,
+}
+
+impl History {
+    pub(super) fn record(&self, step: u64, reports: impl Iterator<Item = Report>) {
+        let state = &mut *lock(&self.0);
+        let steps = step.saturating_sub(std::mem::replace(&mut state.step, step)).max(1);
+        let seconds = float(steps) * float(STEP_MS) / 1e3;
+        let earlier = std::mem::take(&mut state.totals);
+        let mut queues = BTreeMap::<_, [f32; 4]>::new();
+        for (queue, ledger, it) in reports {
+            let open = [it.ready, it.leased, it.waiting, it.parked]
+                .into_iter()
+                .fold(it.backlog, u64::saturating_add);
+            let received =
+                it.ended.iter().map(|it| it.1).chain([it.dead]).fold(open, u64::saturating_add);
+            let totals =
+                [received, it.ended.iter().find(|it| it.0 == End::Done).map_or(0, |it| it.1)];
+            let before = earlier.get(&ledger).unwrap_or(&totals);
+            let rate = |at: usize| float(totals[at].saturating_sub(before[at])) / seconds;
+            let (new, done) = (rate(0), rate(1));
+            let sample = [float(open), float(it.dead), new, done];
+            queues
+                .entry(queue)
+                .or_default()
+                .iter_mut()
+                .zip(sample)
+                .for_each(|(sum, part)| *sum += part);
+            state.totals.insert(ledger, totals);
+        }
+        state.table.record(step, queues.into_iter());
+    }
+}
+
+impl Queues {
+    /// Returns this node's share of a queue's open messages, dead letters, and new and finished messages per second.
+    ///
+    /// # Errors
+    /// Returns a [`BrokerError`] if the call is denied or the node is not ready.
+    pub fn queue_history(&self, session: &Session, name: &str) -> Result<Samples<4>, BrokerError> {
+        self.gate.admit(session, Operation::Describe, Resource::Queue(name))?;
+        Ok(lock(&self.history.0).table.samples(&name.to_owned()))
+    }
+}

@@ -1,0 +1,145 @@
+//! Shows the virtual hosts, exchanges and bindings of AMQP.
+
+use std::sync::Arc;
+
+use duramen_broker::{Operation, Resource};
+use duramen_topology::{Binding, Destination, Exchange, names};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::Context;
+use super::list::{ListQuery, Page, searcher};
+use super::route::{Nothing, Reply};
+
+#[derive(Debug, Serialize, JsonSchema)]
+pub(super) struct ExchangeList {
+    exchanges: Vec<ExchangeRow>,
+    virtual_hosts: Vec<String>,
+    #[serde(flatten)]
+    page: Page,
+}
+
+/// A queue or an exchange.
+#[derive(Debug, Serialize, JsonSchema)]
+struct AmqpName {
+    /// Its name in this API, which includes its virtual host.
+    name: String,
+    virtual_host: String,
+    /// Its name for AMQP clients.
+    local_name: String,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct ExchangeRow {
+    #[serde(flatten)]
+    name: AmqpName,
+    /// `direct`, `fanout`, `topic` or `headers`.
+    kind: &'static str,
+    /// Some of `durable`, `auto-delete`, `internal` and `delayed`.
+    features: Vec<&'static str>,
+    alternate: Option<AmqpName>,
+    bindings: usize,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+pub(super) struct BindingList {
+    bindings: Vec<BindingRow>,
+    #[serde(flatten)]
+    page: Page,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct BindingRow {
+    source: AmqpName,
+    routing_key: String,
+    destination: AmqpName,
+    is_to_queue: bool,
+    /// JSON text; null if this node has no AMQP listener.
+    arguments: Option<String>,
+}
+
+pub(super) async fn list(context: Context, query: ListQuery, _: Nothing) -> Reply<ExchangeList> {
+    let (mut all, virtual_hosts): (Vec<_>, _) = context
+        .broker
+        .exchanges()
+        .read(|it| (it.exchanges().cloned().collect(), it.hosts().map(str::to_owned).collect()))?;
+    let is_match = searcher(query.search.as_deref());
+    all.retain(|it| {
+        let name = &it.declaration.name;
+        (is_match(names::local(name)) || is_match(&names::host(name)))
+            && is_visible(&context, &names::exchange_queue(name))
+    });
+    let (listed, page) = query.by_position(all)?;
+    Ok(ExchangeList { exchanges: listed.iter().map(|it| row(it)).collect(), virtual_hosts, page })
+}
+
+pub(super) async fn of_exchange(
+    context: Context,
+    query: ListQuery,
+    _: Nothing,
+) -> Reply<BindingList> {
+    bindings(&context, &query, &Destination::Exchange(context.path("exchange")?))
+}
+
+pub(super) async fn of_queue(context: Context, query: ListQuery, _: Nothing) -> Reply<BindingList> {
+    bindings(&context, &query, &Destination::Queue(context.path("queue")?))
+}
+
+/// Returns the bindings from and to an end, if the caller may describe their other ends too.
+fn bindings(context: &Context, query: &ListQuery, end: &Destination) -> Reply<BindingList> {
+    context.session.authorize(Operation::Describe, Resource::Queue(&end.queue()))?;
+    let mut all: Vec<Arc<Binding>> = context.broker.exchanges().read(|topology| {
+        let source =
+            topology.exchange(end.name()).filter(|_| matches!(end, Destination::Exchange(_)));
+        let outgoing =
+            source.iter().flat_map(|it| it.bindings()).filter(|it| it.destination != *end);
+        outgoing.chain(topology.bindings_to(end).into_iter().flatten()).cloned().collect()
+    })?;
+    let is_match = searcher(query.search.as_deref());
+    all.retain(|it| {
+        [&it.key, names::local(&it.source), names::local(it.destination.name())]
+            .into_iter()
+            .any(&is_match)
+            && is_visible(context, &names::exchange_queue(&it.source))
+            && is_visible(context, &it.destination.queue())
+    });
+    let ((listed, page), listener) =
+        (query.by_position(all)?, context.broker.housekeeping().amqp_listener());
+    let rows = listed.iter().map(|it| BindingRow {
+        source: named(&it.source),
+        routing_key: it.key.clone(),
+        destination: named(it.destination.name()),
+        is_to_queue: matches!(it.destination, Destination::Queue(_)),
+        arguments: listener.as_ref().map(|listener| listener.arguments(it)),
+    });
+    Ok(BindingList { bindings: rows.collect(), page })
+}
+
+fn is_visible(context: &Context, queue: &str) -> bool {
+    context.session.allows(Operation::Describe, Resource::Queue(queue))
+}
+
+fn named(name: &str) -> AmqpName {
+    AmqpName {
+        name: name.to_owned(),
+        virtual_host: names::host(name).into(),
+        local_name: names::local(name).to_owned(),
+    }
+}
+
+fn row(exchange: &Exchange) -> ExchangeRow {
+    let it = &exchange.declaration;
+    let features = [
+        ("durable", it.is_durable),
+        ("auto-delete", it.is_auto_delete),
+        ("internal", it.is_internal),
+        ("delayed", it.is_delaying),
+    ];
+    ExchangeRow {
+        name: named(&it.name),
+        kind: it.kind.name(),
+        features: features.into_iter().filter_map(|(name, has)| has.then_some(name)).collect(),
+        alternate: it.alternate.as_deref().map(named),
+        bindings: exchange.bindings().count(),
+    }
+}
