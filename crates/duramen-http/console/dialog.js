@@ -1,7 +1,7 @@
 // Dialogs and forms: questions before changes, fields, and the commands of a page.
 
 import { escaped, find, html, render } from "./html.js";
-import { failure, fullTime, toast, zone } from "./view.js";
+import { failure, toast } from "./view.js";
 
 /** @typedef {import("./html.js").Content} Content */
 /** @typedef {Record<string, string>} Fields */
@@ -106,56 +106,6 @@ export function select(name, choices, chosen) {
 export const checkbox = (name, label, checked) =>
   html`<label class="check"><input type="checkbox" name=${name} checked=${checked}>${label}</label>`;
 
-/** @type {Record<string, number>} */
-const UNITS_MS = {
-  s: 1000,
-  sec: 1000,
-  second: 1000,
-  m: 60_000,
-  min: 60_000,
-  minute: 60_000,
-  h: 3_600_000,
-  hour: 3_600_000,
-  d: 86_400_000,
-  day: 86_400_000,
-  w: 604_800_000,
-  week: 604_800_000,
-};
-
-/**
- * Converts a time to milliseconds since 1970, or NaN. A time without a zone is in the selected one.
- * @param {string} typed @param {number} [now]
- */
-export function parseTime(typed, now = Date.now()) {
-  const text = typed.trim().toLowerCase();
-  if (text === "today" || text === "yesterday")
-    return parseTime(fullTime(text === "today" ? now : now - UNITS_MS.day).slice(0, 10));
-  if (/^\d{12,14}$/.test(text)) return Number(text);
-  const ago = /^(\d{1,6}) ?([a-z]+)( ago)?$/.exec(text);
-  if (ago) return now - Number(ago[1]) * UNITS_MS[ago[2].replace(/(?<=...)s$/, "")];
-  const [, date, clock, offset] =
-    /^(\d{4}-\d\d-\d\d)(?:[t ](\d\d:\d\d(?::\d\d(?:\.\d+)?)?) ?(z|[+-]\d\d:\d\d)?)?$/.exec(text) ?? [];
-  // The browser would turn February 30 into a day in March.
-  if (!date || new Date(date).getUTCDate() !== Number(date.slice(8))) return NaN;
-  return Date.parse(`${date}T${clock ?? "00:00"}${offset?.toUpperCase() ?? (zone.isLocal ? "" : "Z")}`);
-}
-
-/** Returns a field for a time, which shows how it understands its text. @param {string} label @param {string} name @param {string} value */
-export function timeField(label, name, value) {
-  const examples = "15m, yesterday, 2026-01-31 12:00";
-  const meaning = (/** @type {string} */ text) =>
-    html`<b>${Number.isNaN(parseTime(text)) ? "Not a time" : `${fullTime(parseTime(text))} ${zone.name}`}</b>Or ${examples}`;
-  const check = (/** @type {{target: HTMLInputElement}} */ { target }) => {
-    target.setCustomValidity(Number.isNaN(parseTime(target.value)) ? `Enter a time, such as ${examples}.` : "");
-    render(/** @type {Element} */ (target.nextElementSibling), meaning(target.value));
-  };
-  return field(
-    label,
-    html`<input name=${name} value=${value} required autocomplete="off" @input=${check}>`,
-    meaning(value),
-  );
-}
-
 /** Shows only the parts of a form whose `data-when="NAME=A,B"` matches, and disables the others. @param {HTMLFormElement} form */
 export function showChosenParts(form) {
   const update = () => {
@@ -239,5 +189,5 @@ export const snippet = (text) => html`<div class="snippet"><code>${text}</code>$
 
 /** Shows how to get the content of a page in a terminal. @param {import("./page.js").Equivalent} equivalent */
 export const equivalents = ({ commands, requests, note }) => html`
-  <h3>As command</h3>${commands.map((words) => snippet(commandLine(words)))}${note && html`<p class="muted">${note}</p>`}
+  ${commands.length > 0 && html`<h3>As command</h3>`}${commands.map((words) => snippet(commandLine(words)))}${note && html`<p class="muted">${note}</p>`}
   <h3>As curl</h3>${requests.map((request) => snippet(curlLine(request)))}`;

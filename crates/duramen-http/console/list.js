@@ -80,10 +80,15 @@ export function addList(page, list) {
   let timer = 0;
   const text = () => page.query[search.parameter] ?? "";
   /** @returns {string} */
-  const path = () => api(names, { ...parameters, [search.parameter]: text(), after: trail.at(-1)?.after });
+  const path = () =>
+    api(names, { ...parameters, [search.parameter]: text(), sort: page.query.sort, after: trail.at(-1)?.after });
   const turn = (/** @type {typeof trail} */ next) => {
     trail = next;
     live.refresh();
+  };
+  const change = (/** @type {string} */ sort) => {
+    page.remember(Object.assign(page.query, { sort }));
+    turn([]);
   };
   const type = (/** @type {{target: HTMLInputElement, type: string}} */ { target, type }) => {
     if (search.onEnter && target.value && type !== "change") return;
@@ -104,7 +109,7 @@ export function addList(page, list) {
       const previous = trail.length > 0 && (() => turn(trail.slice(0, -1)));
       const next = after != null && (() => turn([...trail, { after, first: first + rows.length }]));
       const nothing = () => (previous || next ? empty("This page has no rows") : text() ? whenNoMatch() : whenEmpty());
-      return html`<div class="region">${missing(answer)}</div>${rows.length ? table(label, rows, columns) : nothing()}${
+      return html`<div class="region">${missing(answer)}</div>${rows.length ? table(label, rows, columns, { sort: page.query.sort ?? "", change }) : nothing()}${
         (rows.length > 0 || previous || next) &&
         footer(rows.length ? range(first, rows.length, total) : "", previous, next)
       }`;
@@ -117,7 +122,7 @@ export function addList(page, list) {
 /** Says that a list may be incomplete. @param {Partial<Omit<Answer<"GET", "/v1/groups">, "groups">>} answer */
 function missing({ nodes_missing: nodes = [], is_complete: isComplete = true }) {
   if (nodes.length === 0 && isComplete) return null;
-  const title = nodes.length ? `No answer from node ${nodes.join(", ")}` : "Some nodes did not answer";
+  const title = nodes.length ? `No answer from node ${nodes.join(", ")}` : "This list is incomplete";
   return notice(
     "warning",
     title,
@@ -134,6 +139,7 @@ export function topicTabs(topic, selected) {
   const all = [
     ["Partitions", route(["topics", topic])],
     ["Messages", route(["messages"], { topic })],
+    ["Groups", route(["topics", topic, "groups"])],
     ["Settings", route(["topics", topic, "settings"])],
   ];
   return tabs(all.map(([label, target]) => [label, target, label === selected]));

@@ -11,6 +11,10 @@ const SECTIONS = [
   ["messages", "Messages", "m"],
   ["groups", "Groups", "g"],
   ["queues", "Queues", "q"],
+  ["exchanges", "Exchanges", "x"],
+  ["schemas", "Schemas", "s"],
+  ["transactions", "Transactions", "r"],
+  ["connections", "Connections", "c"],
   ["nodes", "Nodes", "n"],
   ["partitions", "Partitions", "p"],
   ["explain", "Explain", "e"],
@@ -18,7 +22,14 @@ const SECTIONS = [
 ];
 
 /** The modules for routes that name an object, such as `#/topics/orders`. @type {Record<string, string>} */
-const DETAILS = { topics: "topic", groups: "group", queues: "queue", partitions: "partition" };
+const DETAILS = {
+  topics: "topic",
+  groups: "group",
+  queues: "queue",
+  partitions: "partition",
+  exchanges: "exchanges",
+  schemas: "schemas",
+};
 
 const main = find(document, "main");
 let current = new AbortController();

@@ -28,6 +28,8 @@ export class Reader {
   totals = { examined: 0, matched: 0, skipped: 0 };
   /** Records after the position, if known. @type {number | null} */
   remaining = null;
+  /** Further offsets that wait for an open transaction. */
+  heldBack = 0;
   /** "reading", "paused", or the reason why the node stopped: "end", "limit", "time" or "error". */
   state = "paused";
   /** @type {unknown} */
@@ -90,14 +92,14 @@ export class Reader {
           pending.push(line);
           continue;
         }
-        const { examined, matched, skipped, remaining, position } = "end" in line ? line.end : line.progress;
+        const { examined, matched, skipped, remaining, held_back, position } = "end" in line ? line.end : line.progress;
         this.records = [...this.records, ...pending.splice(0)].slice(this.isTail ? -TAIL_RECORDS : -RECORDS_MAX);
         this.totals = {
           examined: before.examined + examined,
           matched: before.matched + matched,
           skipped: before.skipped + skipped,
         };
-        [this.remaining, this.#position] = [remaining, position];
+        [this.remaining, this.heldBack, this.#position] = [remaining, held_back, position];
         if ("end" in line) return this.#enter(line.end.reason, line.end.error && new ApiError(line.end.error));
         this.changed();
       }

@@ -6,6 +6,7 @@ import type { components, paths } from "../../../tests/compat/console/generated/
 type Schemas = components["schemas"];
 
 export type Acl = Schemas["AclJson"];
+export type AmqpName = Schemas["AmqpName"];
 export type Cluster = Schemas["NodeList"];
 export type ClusterHistory = Schemas["ClusterHistory"];
 export type ClusterNode = Schemas["NodeRow"];
@@ -24,8 +25,10 @@ export type Partition = Schemas["PartitionRow"];
 export type Place = Schemas["StoredRecord"];
 export type Plan = Schemas["Plan"];
 export type QueueExplanation = Schemas["MessageExplanation"];
+export type QueueHistory = Schemas["QueueHistory"];
 export type Replacement = Schemas["ReplacementJson"];
 export type Replica = Schemas["ReplicaRow"];
+export type Schema = Schemas["SchemaJson"];
 export type Session = Schemas["Session"];
 export type ResetTarget = Schemas["InputTarget"];
 export type Setting = Schemas["ConfigJson"];
@@ -36,7 +39,7 @@ export type TopicHistory = Schemas["TopicHistory"];
 export type TopicRow = Schemas["TopicRow"];
 export type User = Schemas["UserRow"];
 
-export type History = ClusterHistory | GroupHistory | TopicHistory;
+export type History = ClusterHistory | GroupHistory | QueueHistory | TopicHistory;
 export type Measure = Exclude<keyof Schemas["NodeHistory"], "node">;
 export type Line = LogRecord | Schemas["Status"];
 
@@ -84,6 +87,18 @@ export type Answer<M extends Method, R extends keyof Routes> = Routes[R][Lowerca
   : never;
 
 /** The name of a list, which is also the field that has its rows. */
-export type Noun = "acls" | "groups" | "messages" | "partitions" | "queues" | "topics" | "users";
-export type ListRoute<N extends Noun> = N extends "messages" ? "/v1/queues/{}/messages" : `/v1/${N}`;
+export type Noun =
+  | "acls"
+  | "bindings"
+  | "connections"
+  | "exchanges"
+  | "schemas"
+  | "transactions"
+  | "groups"
+  | "messages"
+  | "partitions"
+  | "queues"
+  | "topics"
+  | "users";
+export type ListRoute<N extends Noun> = N extends "bindings" | "messages" ? `/v1/queues/{}/${N}` : `/v1/${N}`;
 export type RowOf<N extends Noun> = Answer<"GET", ListRoute<N>> extends Record<N, (infer Row)[]> ? Row : never;

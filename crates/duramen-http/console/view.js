@@ -111,6 +111,10 @@ const ICONS = {
   groups:
     "M6 2.5a2.5 2.5 0 1 0 0 5a2.5 2.5 0 0 0 0-5M1.5 13.5c0-5 9-5 9 0M11 3c2 .5 2 3.5 0 4M12.5 10c1.5 .6 2 2 2 3.5",
   queues: "M2 4v8M5.5 4v8M9 8h5.5M12 5.5L14.5 8L12 10.5",
+  exchanges: "M1.5 8h13M5 8c3 0 2-5 5-5h4.5M5 8c3 0 2 5 5 5h4.5",
+  schemas: "M5.5 2.5C2 2.5 5.5 8 2 8c3.5 0 0 5.5 3.5 5.5M10.5 2.5C14 2.5 10.5 8 14 8c-3.5 0 0 5.5-3.5 5.5",
+  transactions: "M2 5h12l-3-3M14 11H2l3 3",
+  connections: "M6 1.5V5M10 1.5V5M4 5h8v2a4 4 0 0 1-8 0zM8 11v3.5",
   nodes: "M2 2.5h12v4.5H2zM2 9h12v4.5H2zM4.5 4.75h.1M4.5 11.25h.1",
   partitions: "M2.5 2.5h4v4h-4zM9.5 2.5h4v4h-4zM2.5 9.5h4v4h-4zM9.5 9.5h4v4h-4z",
   explain: `${CIRCLE}M6.2 6.3c.2-2.2 3.7-2 3.7 0C9.9 7.7 8 7.6 8 9M8 11.3v.1`,
@@ -179,18 +183,27 @@ export const facts = (all) =>
   html`<dl class="facts">${all.map((fact) => fact && html`<dt>${fact[0]}</dt><dd>${fact[1]}</dd>`)}</dl>`;
 
 /**
- * A heading, the content of a cell, and the classes of both. Phones hide the class "minor".
- * @template Row @typedef {[string, (row: Row) => Content, string?]} Column
+ * A heading, the content of a cell, the classes of both, and the field to sort by. Phones hide the class "minor".
+ * @template Row @typedef {[string, (row: Row) => Content, string?, string?]} Column
  */
 
-/** @template Row @param {string} label @param {Row[]} rows @param {Column<Row>[]} columns */
-export function table(label, rows, columns) {
-  const heading = (/** @type {Column<Row>} */ [name, , kind]) =>
-    html`<th scope="col" class=${kind}>${kind?.includes("actions") ? html`<span class="unseen">${name}</span>` : name}</th>`;
+/** The `sort` of the API, and how to change it. @typedef {{sort: string, change: (sort: string) => void}} Order */
+
+/** Clicks on a heading sort by the largest value, then by the smallest, and then by name. @template Row @param {Column<Row>} column @param {Order} [order] */
+function heading([name, , kind, field], order) {
+  if (!order || !field)
+    return html`<th scope="col" class=${kind}>${kind?.includes("actions") ? html`<span class="unseen">${name}</span>` : name}</th>`;
+  const steps = [`-${field}`, field, ""];
+  const at = steps.indexOf(order.sort);
+  return html`<th scope="col" class=${kind} aria-sort=${["descending", "ascending"][at]}>${button(name, () => order.change(steps[(at + 1) % steps.length]))}</th>`;
+}
+
+/** @template Row @param {string} label @param {Row[]} rows @param {Column<Row>[]} columns @param {Order} [order] */
+export function table(label, rows, columns, order) {
   const line = (/** @type {Row} */ row) =>
     html`<tr>${columns.map(([, cell, kind]) => html`<td class=${kind}>${cell(row)}</td>`)}</tr>`;
   return html`<div class="scroll" tabindex="0" role="group" aria-label=${label}><table aria-label=${label}>
-    <thead><tr>${columns.map(heading)}</tr></thead><tbody>${rows.map(line)}</tbody></table></div>`;
+    <thead><tr>${columns.map((column) => heading(column, order))}</tr></thead><tbody>${rows.map(line)}</tbody></table></div>`;
 }
 
 /** @param {Content} label @param {(event: MouseEvent) => unknown} act @param {string} [kind] */

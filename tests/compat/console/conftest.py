@@ -98,3 +98,29 @@ def queue(nodes, name):
     nodes.produce(name, [{"key": key, "value": f"letter {key}"} for key in "abc"])
     nodes.command(f"queue work {name} --count 3 -- sh -c 'echo no such mailbox >&2; exit 1'")
     return name
+
+
+@pytest.fixture
+def audit(page, tools):
+    """Checks the current page with axe-core in both themes, and at the width of a phone."""
+    source = (tools / "node_modules/axe-core/axe.min.js").read_text()
+    problems = """return axe.run(document, {...arguments[0], preload: false, resultTypes: ['violations']}).then(({violations}) =>
+        violations.map(({id, nodes}) => `${id}: ${nodes[0].html} ${nodes[0].failureSummary}`))"""
+
+    def check():
+        page.settle()
+        if not page.run("return Boolean(window.axe)"):
+            page.driver.execute_script(source)
+        # The themes differ only in their colors.
+        for theme, options in ("dark", {"runOnly": ["color-contrast", "link-in-text-block"]}), ("light", {}):
+            page.set_theme(theme)
+            assert page.run(problems, options) == [], f"{page.driver.current_url} in the {theme} theme"
+        page.resize(375, 700)
+        page.until(
+            lambda: page.run(
+                "return document.documentElement.scrollWidth <= 375 && scope.scrollWidth <= scope.clientWidth"
+            )
+        )
+        page.resize(1280, 800)
+
+    return check

@@ -50,6 +50,10 @@ class Nodes(Servers):
         assert done.returncode == 0, f"{line}: {done.stderr}"
         return done.stdout
 
+    def printed_by(self, line):
+        """Returns the output of a command that may fail."""
+        return subprocess.run(**self._arguments(line), capture_output=True, text=True, timeout=PATIENCE).stdout
+
     def query(self, line):
         return json.loads(self.command(f"{line} --json"))
 

@@ -1,36 +1,9 @@
 """Accessibility, the keyboard, phones, and the pages of a secured cluster."""
 
-import pytest
 from secured import HTTP, Servers, password_login
 from selenium.webdriver import Keys
 
 from .proxy import Proxy
-
-
-@pytest.fixture
-def audit(page, tools):
-    """Checks the current page with axe-core in both themes, and at the width of a phone."""
-    source = (tools / "node_modules/axe-core/axe.min.js").read_text()
-    problems = """return axe.run(document, {...arguments[0], preload: false, resultTypes: ['violations']}).then(({violations}) =>
-        violations.map(({id, nodes}) => `${id}: ${nodes[0].html} ${nodes[0].failureSummary}`))"""
-
-    def check():
-        page.settle()
-        if not page.run("return Boolean(window.axe)"):
-            page.driver.execute_script(source)
-        # The themes differ only in their colors.
-        for theme, options in ("dark", {"runOnly": ["color-contrast", "link-in-text-block"]}), ("light", {}):
-            page.set_theme(theme)
-            assert page.run(problems, options) == [], f"{page.driver.current_url} in the {theme} theme"
-        page.resize(375, 700)
-        page.until(
-            lambda: page.run(
-                "return document.documentElement.scrollWidth <= 375 && scope.scrollWidth <= scope.clientWidth"
-            )
-        )
-        page.resize(1280, 800)
-
-    return check
 
 
 def test_axe_finds_no_problem_on_any_page(page, audit, group, queue):
@@ -135,6 +108,8 @@ def test_administrator_logs_in_and_grants_a_permission(page, audit, tmp_path):
         page.click("Log out admin")
         page.fill(password=key + Keys.ENTER)
         page.until(lambda: [row["Topic"] for row in page.rows("topics")] == ["public"])
+        page.open("", "Go to your topics")
+        assert not page.text("[role=alert]")
         page.open("messages?topic=secret")
         page.until(lambda: page.text("[role=alert]"))
 

@@ -5,7 +5,8 @@ async function runUnitTests(load) {
   const view = await load("view.js");
   const { hexDump, highlight, indent, preview } = await load("value.js");
   const { runs, ticks, toSeries } = await load("chart.js");
-  const { commandLine, parsePairs, parseTime } = await load("dialog.js");
+  const { commandLine, parsePairs } = await load("dialog.js");
+  const { diff } = await load("diff.js");
   const { jsonLines } = await load("reader.js");
   const { compact } = await load("pages/group.js");
 
@@ -94,33 +95,9 @@ async function runUnitTests(load) {
         "#/groups/a%2Fb%3F%23?key=x%26y&zero=0",
       );
     },
-    "times are parsed as ages, words and dates"() {
-      const now = Date.parse("2026-03-02T10:30:00Z");
-      const cases = {
-        "15m": "2026-03-02T10:15Z",
-        "30s": "2026-03-02T10:29:30Z",
-        "2 days ago": "2026-02-28T10:30Z",
-        Yesterday: "2026-03-01T00:00Z",
-        "2026-01-31 12:00": "2026-01-31T12:00Z",
-        "2026-01-31T12:00:00+02:00": "2026-01-31T10:00Z",
-        1772447400000: "2026-03-02T10:30Z",
-      };
-      for (const [text, expected] of Object.entries(cases))
-        equal([text, parseTime(text, now)], [text, Date.parse(expected)]);
-      const invalid = [
-        "",
-        "15",
-        "5ms",
-        "5 parsecs",
-        "2026-02-30",
-        "1constructor",
-        "9".repeat(20),
-        `${"9".repeat(20)}d`,
-      ];
-      equal(
-        invalid.filter((text) => !Number.isNaN(parseTime(text, now))),
-        [],
-      );
+    "a difference keeps the most lines"() {
+      equal(diff([..."abcde"], [..."acxde"]), ["  a", "- b", "  c", "+ x", "  d", "  e"]);
+      equal(diff([..."aa"], [..."a"]), ["  a", "- a"]);
     },
     "commands are quoted for the shell"() {
       equal(commandLine(["group", false, ["a b", "it's", 0], "$(x)"]), "duramen group 'a b' 'it'\\''s' 0 '$(x)'");

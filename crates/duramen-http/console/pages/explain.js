@@ -1,20 +1,10 @@
 // Explains why a group has not received a record.
 
-import {
-  field,
-  formIn,
-  input,
-  numberInput,
-  parseTime,
-  select,
-  showChosenParts,
-  snippet,
-  submits,
-  timeField,
-} from "../dialog.js";
+import { field, formIn, input, numberInput, select, showChosenParts, snippet, submits } from "../dialog.js";
 import { find, html, render } from "../html.js";
 import { suggestNames } from "../list.js";
 import { api, respond } from "../page.js";
+import { timeField, zoned } from "../time.js";
 import { empty, failure, icon, linkButton, loading, notice, prose, route, section, sentence } from "../view.js";
 
 /** @type {Record<string, import("../view.js").Tone>} */
@@ -29,9 +19,8 @@ export function show(page) {
   let { query } = page;
   let round = 0;
   const question = () => {
-    const { topic, group, by, key, offset, time, partition } = query;
-    const at = by === "time" && !Number.isNaN(parseTime(time ?? "")) ? new Date(parseTime(time)).toISOString() : time;
-    return { topic, group, key, offset, time: at, partition };
+    const { topic, group, key, offset, time, partition } = query;
+    return { topic, group, key, offset, time: time && zoned(time), partition };
   };
   const explain = async () => {
     const started = ++round;

@@ -9,8 +9,14 @@ import { badge, count, duration, empty, prose, route, rowLink } from "../view.js
 /** @param {import("../page.js").Page} page */
 export function show(page) {
   page.head("Groups");
+  addGroups(page, ["groups"]);
+}
+
+/** Lists all groups, or those of a topic. @param {import("../page.js").Page} page @param {string[]} names */
+export function addGroups(page, names) {
   const path = addList(page, {
     noun: "groups",
+    names,
     whenEmpty: () =>
       empty(
         "There are no consumer groups yet",
@@ -20,9 +26,9 @@ export function show(page) {
     columns: [
       ["Group", ({ group }) => rowLink(route(["groups", group]), group)],
       ["State", stateOf],
-      ["Members", ({ members }) => count(members), "number minor"],
-      ["Lag in records", (group) => count(isLagKnown(group) ? group.lag_records : null), "number"],
-      ["Lag in time", (group) => duration(isLagKnown(group) ? group.lag_ms_max : null), "number"],
+      ["Members", ({ members }) => count(members), "number minor", "members"],
+      ["Lag in records", (group) => count(isLagKnown(group) ? group.lag_records : null), "number", "lag_records"],
+      ["Lag in time", (group) => duration(isLagKnown(group) ? group.lag_ms_max : null), "number", "lag_ms_max"],
       [
         "Why",
         ({ problem, phase }) => prose(problem?.text ?? (phase === "empty" ? "no consumer is running" : "–")),

@@ -7,16 +7,16 @@ import {
   input,
   numberInput,
   openDialog,
-  parseTime,
   select,
   showChosenParts,
   submits,
-  timeField,
 } from "../dialog.js";
+import { exportRecords } from "../export.js";
 import { find, html, render } from "../html.js";
 import { PAGE_ROWS, Pager, addList, topicTabs } from "../list.js";
 import { api, hasCode } from "../page.js";
 import { RECORDS_MAX, Reader, TAIL_RECORDS } from "../reader.js";
+import { timeField, zoned } from "../time.js";
 import { preview } from "../value.js";
 import {
   badge,
@@ -31,7 +31,9 @@ import {
   notice,
   route,
   rowLink,
+  sentence,
   time,
+  toast,
 } from "../view.js";
 import { drawRecord, keyOf, produceAgain, produceNew, valuePreview } from "./record.js";
 import { noSuchTopic } from "./topics.js";
@@ -50,6 +52,8 @@ const STARTS = [
   ["time", "A time"],
 ];
 const FILTERS = [
+  "card declined",
+  "value.amount >= 100",
   'value contains "timeout"',
   "value.user.id == 42",
   "header.type in (order, refund)",
@@ -132,14 +136,15 @@ class Browser {
     return html`<form class="card stack" @submit=${submits(() => run(false))}>
       <div class="fields">
         ${field("Key, of any age", input("key", query.key, { placeholder: "Any" }))}
-        ${field("Filter", input("filter", query.filter, { placeholder: FILTERS[0] }))}
+        ${field("Filter", input("filter", query.filter, { placeholder: "Words, or value.amount > 100" }))}
         ${field("Start at", select("from", STARTS, query.from ?? (query.key || query.filter ? "first" : "last")))}
         <fieldset data-when="from=last">${field("Per partition", numberInput("last", last))}</fieldset>
         <fieldset data-when="from=offset">${field("Offset", numberInput("offset", query.offset ?? 0))}</fieldset>
         <fieldset data-when="from=time">${timeField("Time", "time", query.time ?? "15m")}</fieldset>
+        ${timeField("Until", "until", query.until ?? "", "The end")}
         ${field("Partitions", input("partition", query.partition ?? first, { placeholder: partitions > 1 ? `All (0-${partitions - 1})` : "All" }), first && `${PARTITIONS_MAX} of ${count(partitions)} at a time.`)}
-        <div class="row"><button class="primary">Search</button>${button("Follow", () => run(true))}</div>
       </div>
+      <div class="row"><button class="primary">Search</button>${button("Follow", () => run(true))}${button("Export", () => this.export())}</div>
       <details><summary>Examples of filters</summary>${FILTERS.map((filter) => html`<p><code>${filter}</code></p>`)}</details></form>`;
   }
 
@@ -156,6 +161,19 @@ class Browser {
     this.reader.resume();
     this.followVisibility();
     this.draw();
+  }
+
+  /** Saves the records that are listed, on all pages. */
+  export() {
+    const { records = [], remaining } = this.reader ?? {};
+    if (records.length === 0) return toast("There are no records to export.");
+    exportRecords(this.page, records).then(
+      () =>
+        toast(
+          `Exported ${counted(records.length, "listed record")}.${remaining ? " Continue reading to get more." : ""}`,
+        ),
+      (error) => toast(sentence(error.message)),
+    );
   }
 
   /** Draws once per frame, however many updates arrive. */
@@ -176,7 +194,15 @@ class Browser {
     const opener = (/** @type {LogRecord} */ record) =>
       html`<button data-open aria-label="Open offset ${String(record.offset)}" @click=${() => openRecord(this.page, record)}>${record.offset}</button>`;
     this.status.dataset.state = reader.state;
-    render(this.status, this.drawStatus(reader, isNewestFirst));
+    const held =
+      reader.heldBack > 0 &&
+      notice(
+        "warning",
+        `An open transaction holds back ${counted(reader.heldBack, "more offset")}`,
+        "They cannot be read or searched until it ends.",
+        linkButton("Show transactions", "#/transactions", "small"),
+      );
+    render(this.status, [this.drawStatus(reader, isNewestFirst), held]);
     render(
       this.results,
       records.length === 0
@@ -199,7 +225,7 @@ class Browser {
       remaining,
       totals: { examined, matched, skipped },
     } = reader;
-    const isSearch = Boolean(this.fields.key || this.fields.filter);
+    const isSearch = Boolean(this.fields.key || this.fields.filter || this.fields.until);
     const found = isSearch
       ? `${count(matched)} of ${counted(examined, "examined record")} ${matched === 1 ? "matches" : "match"}`
       : counted(matched, "record");
@@ -241,7 +267,7 @@ class Browser {
       const scope =
         this.fields.from === "last" && examined >= Number(this.fields.last)
           ? ` Only the newest ${count(Number(this.fields.last))} of each partition were read.`
-          : " The end was reached.";
+          : reader.heldBack === 0 && " The end was reached.";
       return line(html`<span role="status">${found}${isNewestFirst && ", newest first"}.${scope}</span>`);
     }
     const rest =
@@ -255,7 +281,7 @@ class Browser {
 
   /** @param {Reader} reader */
   drawNothing({ state, remaining }) {
-    const { key, filter, from } = this.fields;
+    const { key, filter, until, from } = this.fields;
     if (state === "reading") return this.isTail ? empty("Waiting for new records") : loading();
     if (this.isTail || (state !== "end" && remaining !== 0)) return null;
     const fromFirst =
@@ -267,7 +293,7 @@ class Browser {
       !filter &&
       !/["\\]/.test(key) &&
       linkButton("Search for keys that contain it", route(["messages"], partial));
-    if (key || filter)
+    if (key || filter || until)
       return empty(
         "No record matches",
         key && "The key must match exactly.",
@@ -289,12 +315,12 @@ function searchEverythingByDefault(form) {
   const from = /** @type {HTMLSelectElement} */ (find(form, "[name=from]"));
   const chosen = new AbortController();
   from.addEventListener("change", () => chosen.abort());
-  for (const name of ["key", "filter"]) {
+  for (const name of ["key", "filter", "until"]) {
     find(form, `[name=${name}]`).addEventListener(
       "input",
       () => {
-        const { key, filter } = fieldsOf(form);
-        from.value = key || filter ? "first" : "last";
+        const { key, filter, until } = fieldsOf(form);
+        from.value = key || filter || until ? "first" : "last";
       },
       { signal: chosen.signal },
     );
@@ -302,19 +328,28 @@ function searchEverythingByDefault(form) {
 }
 
 /** Converts the form to parameters of the API. @param {Fields} fields @param {boolean} isTail */
-function request({ from, last, offset, time, partition, key, filter }, isTail) {
-  const since = from === "time" && !Number.isNaN(parseTime(time)) ? new Date(parseTime(time)).toISOString() : time;
+function request({ from, last, offset, time, until, partition, key, filter }, isTail) {
   const limit = !isTail && from === "last" && RECORDS_MAX;
   return {
-    start: { last, offset, since },
-    parameters: { partition: partition.replaceAll(" ", ""), key, filter, limit, follow: isTail },
+    start: { last, offset, since: zoned(time) },
+    parameters: {
+      partition: partition.replaceAll(" ", ""),
+      key,
+      filter,
+      until: zoned(until),
+      readable: Boolean(key || filter),
+      limit,
+      follow: isTail,
+    },
   };
 }
 
 /** @param {string} topic @param {Fields} fields @param {boolean} isTail @returns {import("../page.js").Equivalent} */
 function equivalent(topic, fields, isTail) {
   const { start, parameters } = request(fields, isTail);
-  const options = Object.entries(start).flatMap(([name, value]) => (value ? [`--${name}`, value] : []));
+  const options = Object.entries({ ...start, until: !isTail && parameters.until }).flatMap(([name, value]) =>
+    value ? [`--${name}`, value] : [],
+  );
   const partitions = parameters.partition
     .split(",")
     .filter(Boolean)

@@ -2,7 +2,7 @@
 
 import { charts, toSeries } from "../chart.js";
 import { html } from "../html.js";
-import { api } from "../page.js";
+import { api, hasCode } from "../page.js";
 import {
   badge,
   bytes,
@@ -10,7 +10,9 @@ import {
   count,
   counted,
   duration,
+  empty,
   icon,
+  linkButton,
   notice,
   prose,
   rate,
@@ -41,12 +43,26 @@ function withCommand(text) {
 }
 
 /** @param {import("../page.js").Page} page */
-export function show(page) {
+export async function show(page) {
   page.head("Overview");
   page.equivalent = () => ({
     commands: [["doctor"], ["top"]],
     requests: [{ path: api(["problems"]) }, { path: api(["history"]) }],
   });
+  const isDenied =
+    page.session.security !== "off" &&
+    (await page.getFirst(api(["history"])).then(
+      () => false,
+      (error) => hasCode(error, "DENIED"),
+    ));
+  if (isDenied)
+    return page.add(
+      empty(
+        "You may not see the health of the cluster",
+        "It needs the permission Describe on the cluster.",
+        linkButton("Go to your topics", "#/topics"),
+      ),
+    );
   page.live(() => page.get(api(["problems"])), drawProblems, 2000);
   page.live(() => page.get(api(["history"])), drawHistory, 5000);
 }
@@ -78,7 +94,7 @@ export const findingList = (findings) =>
 /** @param {Finding} finding */
 function drawFinding({ severity, check, problem, advice, affected, subjects, omitted }) {
   const lines = affected.map((text, index) => {
-    const target = routeOf(subjects[index] ?? {});
+    const target = check === "open-transaction" ? "#/transactions" : routeOf(subjects[index] ?? {});
     return html`<p>${target && target !== location.hash ? html`<a href=${target}>${prose(text)}</a>` : prose(text)}</p>`;
   });
   const more = lines.length - EXAMPLES + omitted;

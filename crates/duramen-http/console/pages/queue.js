@@ -1,5 +1,6 @@
 // One queue: its counts, its messages in each state, and its dead letters.
 
+import { charts, toSeries } from "../chart.js";
 import { ask, checkbox, field, input, numberInput, openDialog, snippet } from "../dialog.js";
 import { find, html, render } from "../html.js";
 import { Pager, addList, settingsTable, tabs } from "../list.js";
@@ -18,6 +19,7 @@ import {
   loading,
   notice,
   prose,
+  rate,
   route,
   rowLink,
   section,
@@ -27,6 +29,8 @@ import {
   time,
   toast,
 } from "../view.js";
+import { addBindings } from "./exchanges.js";
+import { deleteQueue, purgeQueue } from "./queue-changes.js";
 import { drawRecord, keyOf, valuePreview } from "./record.js";
 
 /** @typedef {import("../page.js").Page} Page */
@@ -56,7 +60,13 @@ const idOf = ({ topic, partition, offset }) => `${topic}/${partition}/${offset}`
 /** @param {Page} page @param {string} name @param {string} [chosen] */
 export async function show(page, name, chosen) {
   const path = api(["queues", name]);
-  page.head(name, { parent: ["Queues", "#/queues"] });
+  page.head(name, {
+    parent: ["Queues", "#/queues"],
+    actions: [
+      button("Purge", () => purgeQueue(name), "destructive"),
+      button("Delete", () => deleteQueue(name), "destructive"),
+    ],
+  });
   page.equivalent = () => ({
     commands: [
       ["queue", "describe", { operand: name }],
@@ -70,15 +80,20 @@ export async function show(page, name, chosen) {
   const all = [
     ["partitions", "Partitions"],
     ...Object.entries(STATES).map(([state, [title]]) => [state, title]),
+    ["bindings", "Bindings"],
     ["settings", "Settings"],
   ];
   page.add(tabs(all.map(([key, title]) => [title, route(["queues", name, key]), key === tab])));
   if (Object.hasOwn(STATES, tab)) return addMessages(page, name, tab);
+  if (tab === "bindings") return addBindings(page, "queues", name);
+  const declared = Object.entries(queue.arguments);
   if (tab === "settings")
     return page.add([
+      declared.length > 0 && section("Arguments of AMQP", facts(declared)),
       settingsTable(queue.settings),
       section("To change a setting", snippet("duramen queue alter NAME --set KEY=VALUE")),
     ]);
+  page.live(() => page.get(api(["queues", name, "history"])), drawHistory, 5000);
   const pager = new Pager(() => live.redraw());
   // Describing a queue needs fewer permissions than explaining it.
   let mayExplain = true;
@@ -94,6 +109,21 @@ export async function show(page, name, chosen) {
     5000,
   );
 }
+
+/** @param {import("../types").QueueHistory} history */
+const drawHistory = (history) =>
+  charts([
+    {
+      title: "Messages per second",
+      series: [toSeries("New", history, history.new_per_second), toSeries("Done", history, history.done_per_second)],
+      format: rate,
+    },
+    {
+      title: "Messages in the queue",
+      series: [toSeries("Open", history, history.open), toSeries("Dead", history, history.dead)],
+      format: rate,
+    },
+  ]);
 
 /** @param {Queue} queue */
 function drawCounts(queue) {

@@ -3,11 +3,12 @@
 import { snippet } from "../dialog.js";
 import { html } from "../html.js";
 import { addList } from "../list.js";
-import { age, badge, count, empty, route, rowLink } from "../view.js";
+import { age, badge, button, count, empty, route, rowLink } from "../view.js";
+import { createQueue } from "./queue-changes.js";
 
 /** @param {import("../page.js").Page} page */
 export function show(page) {
-  page.head("Queues");
+  page.head("Queues", { actions: button("Create queue", createQueue, "primary") });
   const path = addList(page, {
     noun: "queues",
     whenEmpty: () =>
@@ -23,12 +24,12 @@ export function show(page) {
           html`${rowLink(route(["queues", queue.name]), queue.name)} ${!queue.is_complete && badge("warning", "counts incomplete")}`,
       ],
       ["Topics", ({ topics }) => topics.map(({ topic }) => topic).join(", "), "clip minor"],
-      ["Workers", ({ workers }) => count(workers), "number minor"],
-      ["Backlog", ({ backlog }) => count(backlog), "number"],
-      ["Ready", ({ ready }) => count(ready), "number minor"],
-      ["Leased", ({ leased }) => count(leased), "number minor"],
-      ["Waiting", ({ waiting }) => count(waiting), "number minor"],
-      ["Dead letters", ({ dead }) => (dead ? badge("critical", count(dead)) : count(dead)), "number"],
+      ["Workers", ({ workers }) => count(workers), "number minor", "workers"],
+      ["Backlog", ({ backlog }) => count(backlog), "number", "backlog"],
+      ["Ready", ({ ready }) => count(ready), "number minor", "ready"],
+      ["Leased", ({ leased }) => count(leased), "number minor", "leased"],
+      ["Waiting", ({ waiting }) => count(waiting), "number minor", "waiting"],
+      ["Dead letters", ({ dead }) => (dead ? badge("critical", count(dead)) : count(dead)), "number", "dead"],
       ["Oldest", ({ oldest }) => age(oldest), "number minor"],
     ],
   });

@@ -5,9 +5,10 @@ import { find, html, render } from "../html.js";
 import { footer } from "../list.js";
 import { api, send } from "../page.js";
 import { bytesOf, hexDump, highlight, indent, isJson, marker, preview, visible } from "../value.js";
-import { count, counted, facts, section, time } from "../view.js";
+import { count, counted, facts, route, section, time } from "../view.js";
 
 /** @typedef {import("../types").LogRecord} LogRecord */
+/** @typedef {NonNullable<LogRecord["decoded"]>} Decoded */
 
 /** A value is shown in parts of this many characters or bytes, so that a large one cannot freeze the page. */
 const PART_LENGTH = 32_768;
@@ -15,13 +16,23 @@ const PART_LENGTH = 32_768;
 const FIELD_CHARS = 4096;
 const HEADERS_MAX = 200;
 
-/** @param {LogRecord} record */
-export const keyOf = (record) => ({ text: record.key, encoding: record.key_encoding });
+/** @param {Decoded} decoded */
+const textOf = ({ readable, text }) => readable ?? text;
+
+/** @param {Decoded} decoded */
+const schemaLink = ({ format, schema_id: id }) => html`<a href=${route(["schemas"], { id })}>${format}, id ${id}</a>`;
+
+/** Returns the key as a search sees it: decoded, and a string without quotes. @param {LogRecord} record */
+export function keyOf({ key, key_encoding: encoding, decoded_key: decoded }) {
+  if (!decoded) return { text: key, encoding };
+  const text = textOf(decoded);
+  return { text: text.startsWith('"') && isJson(text) ? String(JSON.parse(text)) : text };
+}
 
 /** Shows the start of a value, decoded if it has a schema. @param {LogRecord} record */
 export const valuePreview = ({ decoded, value, value_encoding: encoding }) =>
   decoded
-    ? html`${marker(decoded.format.toLowerCase())} ${preview({ text: decoded.text })}`
+    ? html`${marker(decoded.format.toLowerCase())} ${preview({ text: textOf(decoded) })}`
     : preview({ text: value, encoding });
 
 /** Shows the place, key, headers and value of a record. @param {LogRecord} record @param {string} [download] The address of the raw value. */
@@ -37,7 +48,8 @@ export function drawRecord(record, download) {
     ["Key", html`<span class="key">${preview(keyOf(record), FIELD_CHARS)}</span>`],
     ["Timestamp", time(record.timestamp, true)],
     record.value_bytes != null && ["Size of the value", counted(record.value_bytes, "byte")],
-    record.decoded ? ["Schema", `${record.decoded.format}, id ${record.decoded.schema_id}`] : false,
+    record.decoded ? ["Schema", schemaLink(record.decoded)] : false,
+    record.decoded_key ? ["Schema of the key", schemaLink(record.decoded_key)] : false,
   ])}${headers.length > 0 && section("Headers", [facts(rows), headers.length > HEADERS_MAX && html`<p class="muted">${count(headers.length - HEADERS_MAX)} more are not shown.</p>`])}
   ${valueViewer(record, download)}`;
 }
@@ -53,7 +65,7 @@ function valueViewer({ topic, partition, offset, value, value_encoding: encoding
   if (!value) return section("Value", html`<p class="value">${preview({ text: value })}</p>`);
   /** The possible views, the most readable one first. @type {Map<string, () => string | Uint8Array>} */
   const views = new Map();
-  if (decoded) views.set("Decoded", () => indent(decoded.text));
+  if (decoded) views.set("Decoded", () => indent(textOf(decoded)));
   if (!encoding && isJson(value)) views.set("JSON", () => indent(value));
   if (!encoding) views.set("Text", () => value);
   views.set("Hex", () => bytesOf({ text: value, encoding }));

@@ -8,14 +8,13 @@ import {
   fieldsOf,
   formIn,
   numberInput,
-  parseTime,
   select,
   showChosenParts,
-  timeField,
 } from "../dialog.js";
 import { find, html, render } from "../html.js";
 import { TYPING_MS } from "../list.js";
 import { ApiError, api, hasCode, send } from "../page.js";
+import { readTime, timeField } from "../time.js";
 import { button, count, counted, failure, loading, notice, sum, table } from "../view.js";
 
 /** @typedef {import("../types").Plan} Plan */
@@ -94,15 +93,14 @@ export function resetOffsets({ group, partitions }) {
       isValid ? loading() : html`<div class="loading">The preview appears when the fields are complete.</div>`,
     );
     if (!isValid) return;
-    const { request, command } = describe(group, fieldsOf(form));
-    const terminal = html`<details><summary>As command / curl</summary><div class="stack">${equivalents({ commands: [command], requests: [request] })}</div></details>`;
+    const load = async () => {
+      const { request, command } = await describe(group, fieldsOf(form));
+      const terminal = html`<details><summary>As command / curl</summary><div class="stack">${equivalents({ commands: [command], requests: [request] })}</div></details>`;
+      const answer = await send("POST", request.path, request.body);
+      if (started === round) offer(answer, [answer.members_must_stop && blocked(), drawPlan(answer), terminal]);
+    };
     timer = setTimeout(
-      () =>
-        send("POST", request.path, request.body).then(
-          (answer) =>
-            started === round && offer(answer, [answer.members_must_stop && blocked(), drawPlan(answer), terminal]),
-          (error) => started === round && offer(null, failure(error, button("Preview again", preview))),
-        ),
+      () => load().catch((error) => started === round && offer(null, failure(error, button("Preview again", preview)))),
       TYPING_MS,
     );
   }
@@ -121,10 +119,10 @@ export function resetOffsets({ group, partitions }) {
 }
 
 /** Returns the request and the command for a preview. @param {string} group @param {Fields} fields */
-function describe(group, { to, time, offset, shift, topic, partition }) {
+async function describe(group, { to, time, offset, shift, topic, partition }) {
   const value =
     to === "time"
-      ? new Date(parseTime(time)).toISOString()
+      ? new Date(await readTime(time)).toISOString()
       : to === "offset"
         ? Number(offset)
         : to === "shift"
@@ -155,8 +153,9 @@ function describe(group, { to, time, offset, shift, topic, partition }) {
 
 /** Shows the old and the new offsets side by side. @param {Plan} plan */
 function drawPlan({ partitions, skipped, members, members_must_stop: mustStop }) {
-  const change = (/** @type {Plan["partitions"][0]} */ { now, then }) => (now == null ? null : then - now);
-  const changes = partitions.map(change).filter((records) => records != null);
+  // Without an offset, the lag counts from the first record.
+  const change = (/** @type {Plan["partitions"][0]} */ one) => one.then - (one.now ?? one.log_start_offset);
+  const changes = partitions.map(change);
   const [again, passed] = [-(sum(changes.filter((it) => it < 0)) ?? 0), sum(changes.filter((it) => it > 0)) ?? 0];
   const effects = [
     again > 0 && `reads ${counted(again, "record")} again`,
@@ -164,13 +163,13 @@ function drawPlan({ partitions, skipped, members, members_must_stop: mustStop })
   ].filter(Boolean);
   const title = effects.length
     ? `the group ${effects.join(" and ")}`
-    : changes.length < partitions.length
+    : partitions.some(({ now }) => now == null)
       ? "the group gets new offsets"
       : "no offset changes";
   const effect = (/** @type {Plan["partitions"][0]} */ one) => {
     const records = change(one);
     const text =
-      records == null
+      one.now == null && records === 0
         ? "had no offset"
         : records === 0
           ? "no change"

@@ -20,6 +20,7 @@ import {
   stats,
   sum,
 } from "../view.js";
+import { addGroups } from "./groups.js";
 
 /** @typedef {import("../types").Topic} Topic */
 
@@ -38,7 +39,8 @@ export function show(page, name, tab) {
     commands: [["topic", "describe", { operand: name }]],
     requests: [{ path }, { path: `${path}/history` }],
   });
-  page.add(topicTabs(name, isSettings ? "Settings" : "Partitions"));
+  page.add(topicTabs(name, isSettings ? "Settings" : tab === "groups" ? "Groups" : "Partitions"));
+  if (tab === "groups") return addGroups(page, ["topics", name, "groups"]);
   if (isSettings) return void page.live(() => page.get(path), drawSettings, 5000);
   const pager = new Pager(() => live.redraw());
   const live = page.live(

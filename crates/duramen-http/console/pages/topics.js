@@ -23,10 +23,10 @@ export function show(page) {
     columns: [
       ["Topic", ({ name }) => rowLink(route(["topics", name]), name)],
       ["Replicas in sync", health],
-      ["Partitions", (topic) => count(topic.partitions), "number minor"],
-      ["Records", (topic) => count(topic.records), "number"],
-      ["Size", (topic) => bytes(topic.bytes), "number minor"],
-      ["Records/s", (topic) => rate(topic.records_per_second), "number minor"],
+      ["Partitions", (topic) => count(topic.partitions), "number minor", "partitions"],
+      ["Records", (topic) => count(topic.records), "number", "records"],
+      ["Size", (topic) => bytes(topic.bytes), "number minor", "bytes"],
+      ["Records/s", (topic) => rate(topic.records_per_second), "number minor", "records_per_second"],
       ["Actions", ({ name }) => linkButton("Messages", route(["messages"], { topic: name }), "small"), "actions minor"],
     ],
   });
