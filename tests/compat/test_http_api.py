@@ -108,7 +108,7 @@ def test_objects_are_those_of_the_command(apis, run, name):
 
     command = lambda line: json.loads(run(f"{line} --json"))
     wait_for(lambda: api.get(f"/v1/topics/{name}") == command(f"topic describe {name}"))
-    wait_for(lambda: api.get(f"/v1/queues/{name}") == {**command(f"queue describe {name}"), "job": None})
+    wait_for(lambda: api.get(f"/v1/queues/{name}") == {**command(f"queue describe {name}"), "job": None, "arguments": {}})
     assert shape(api.get("/v1/cluster")) == shape(command("cluster describe"))
     for other in apis:
         assert shape(other.get(f"/v1/groups/{name}")) == shape(command(f"group describe {name}"))
