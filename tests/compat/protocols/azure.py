@@ -3,7 +3,9 @@
 import base64
 import os
 import time
+from contextlib import suppress
 
+from azure.core.exceptions import ResourceNotFoundError
 from azure.storage.queue import LinearRetry, QueueServiceClient
 
 BATCH = 32
@@ -39,7 +41,9 @@ class Client:
         pages = self.queue.receive_messages(messages_per_page=min(count_max, BATCH)).by_page()
         received = list(next(pages, []))
         for message in received:
-            self.queue.delete_message(message)
+            # A deletion is repeated if its leader dies before it answers, and may then find no message.
+            with suppress(ResourceNotFoundError):
+                self.queue.delete_message(message)
         if not received:
             # The protocol has no long polling.
             time.sleep(0.1)
