@@ -2,6 +2,7 @@
 
 import json
 import re
+import shutil
 import subprocess
 
 import pytest
@@ -142,3 +143,20 @@ def test_results_are_in_words(one):
 def test_mistakes_are_named(one, line, expected):
     (one.home / "saved.tgz").write_bytes(b"")
     assert expected in one.run(line, "", code=1)
+
+
+def test_verify_names_topics_unless_the_metadata_is_damaged(tmp_path):
+    with Servers(tmp_path, 1) as servers:
+        servers.start(servers.ids, "off")
+        topic = servers.json("topic create new-orders", "")["id"]
+        servers.run("consume new-orders", "")
+        servers.stop(servers.ids)
+        printed = servers.run("verify data-1", "")
+        assert "new-orders-0 " in printed and topic not in printed
+        assert max(len(it) for it in printed.splitlines()) <= 100
+        assert {it["partition"]: it["topic"] for it in servers.json("verify data-1", "")["replicas"]}[f"{topic}-0"] == "new-orders"
+        for file in (tmp_path / "data-1/metadata").iterdir():
+            file.write_bytes(b"damaged")
+        assert f"{topic}-0 " in servers.run("verify data-1/partitions", "")
+        shutil.rmtree(tmp_path / "data-1/metadata")
+        assert f"{topic}-0 " in servers.run("verify data-1", "")

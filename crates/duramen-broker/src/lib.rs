@@ -55,7 +55,7 @@ pub use duramen_node::{
     Founder, Identity, IdentityError, NodeError, NodeOptions, Phase, SecurityOptions,
 };
 pub use duramen_proto::v1::ErrorCode;
-pub use duramen_raft::{ProducerState, read_journal};
+pub use duramen_raft::{ProducerState, read_journal, read_state_machine};
 pub use duramen_record::PlainRecord;
 pub use duramen_topology::names::EXCHANGE_PREFIX;
 pub use error::BrokerError;

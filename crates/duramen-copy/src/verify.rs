@@ -1,5 +1,7 @@
 //! `duramen verify`: reads the logs of a data directory and reports damage.
 
+mod names;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,6 +21,7 @@ use duramen_types::{LogIndex, Offset, Term};
 use serde::Serialize;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use self::names::TopicNames;
 use super::backup;
 use crate::archive::Archive;
 use crate::limits;
@@ -56,6 +59,8 @@ struct Finding {
     dir: String,
     /// The topic id and partition, or "metadata". It is the same for all replicas of a partition.
     partition: String,
+    /// The topic's name, if the metadata has it.
+    topic: Option<String>,
     replica: String,
     cluster: String,
     entries: u64,
@@ -77,6 +82,16 @@ struct Finding {
     torn: bool,
     /// The damage.
     problems: Vec<String>,
+}
+
+impl Finding {
+    /// Returns the partition with its topic's name, or with the id if the name is unknown.
+    fn label(&self) -> String {
+        match (&self.topic, self.partition.rsplit_once('-')) {
+            (Some(topic), Some((_, number))) => format!("{topic}-{number}"),
+            _ => self.partition.clone(),
+        }
+    }
 }
 
 /// A result, with the data for comparing replicas.
@@ -108,6 +123,7 @@ pub(crate) async fn run(args: VerifyArgs, context: &Context) -> Result<(), CliEr
             )));
         }
     }
+    let names = TopicNames::read(disk, &replicas.iter().filter_map(|it| data_dir(it)).collect());
     let mut checked = Vec::with_capacity(replicas.len());
     let mut journal = (None, Ok(JournalContent::default()));
     for dir in &replicas {
@@ -116,7 +132,8 @@ pub(crate) async fn run(args: VerifyArgs, context: &Context) -> Result<(), CliEr
             let read = data.as_ref().map(|data| read_journal(disk.as_ref(), data));
             journal = (data, read.unwrap_or_else(|| Ok(JournalContent::default())));
         }
-        let next = check(disk, dir, journal.1.as_ref());
+        let mut next = check(disk, dir, journal.1.as_ref());
+        next.finding.topic = names.of(&next.finding.partition);
         if context.verbose > 0 {
             output::note(&format!("{}: {} entries", dir.display(), next.finding.entries));
         }
@@ -297,6 +314,7 @@ fn unreadable(dir: &Path, partition: String) -> Finding {
     Finding {
         dir: dir.display().to_string(),
         partition,
+        topic: None,
         replica: String::new(),
         cluster: String::new(),
         entries: 0,
@@ -385,7 +403,7 @@ fn print(findings: &[Finding], disagreements: &[String]) -> Result<(), CliError>
             (count, _) => format!("{count} PROBLEMS"),
         };
         vec![
-            finding.partition.clone(),
+            finding.label(),
             finding.entries.to_string(),
             finding.records.to_string(),
             finding.end_index.to_string(),

@@ -8,6 +8,7 @@ mod journal;
 mod offline;
 mod opening;
 mod stopping;
+mod stored;
 mod sync;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,6 +33,7 @@ use self::files::{PARTITIONS, has_replicas};
 pub use self::journal::read_journal;
 use self::journal::{JournalParts, JournalUse, NodeJournal};
 pub use self::offline::{LogEnd, OfflineReplica};
+pub use self::stored::read_state_machine;
 use self::sync::SyncTimes;
 use crate::condition::NodeCondition;
 use crate::fail_stop::FailStop;

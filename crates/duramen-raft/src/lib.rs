@@ -61,7 +61,7 @@ pub use group::{GroupStatus, ProposeError, Proposed, RaftGroup, check_entry_byte
 pub use hard_state::{HardStateError, SavedVote, VoteStore};
 pub use host::{
     GroupOpenError, GroupSpec, HostError, LogEnd, OfflineReplica, RaftHost, SeenChanges,
-    read_journal,
+    read_journal, read_state_machine,
 };
 pub use level::ClusterLevel;
 pub use membership::{ChangeError, GroupMembers, ReplicaLag, TransferError};
