@@ -160,3 +160,13 @@ def test_verify_names_topics_unless_the_metadata_is_damaged(tmp_path):
         assert f"{topic}-0 " in servers.run("verify data-1/partitions", "")
         shutil.rmtree(tmp_path / "data-1/metadata")
         assert f"{topic}-0 " in servers.run("verify data-1", "")
+
+
+def test_each_node_deletes_its_spent_setup_token(tmp_path):
+    with Servers(tmp_path, 3) as servers:
+        servers.create_certificates()
+        servers.start(servers.ids)
+        files = [tmp_path / f"data-{node}/setup-token" for node in servers.ids]
+        wait_for(lambda: all(it.exists() for it in files))
+        servers.create_administrator()
+        wait_for(lambda: not any(it.exists() for it in files))

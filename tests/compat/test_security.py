@@ -234,7 +234,7 @@ def test_secrets_appear_in_no_output_and_no_data_file(servers):
         for place, data in places
         if form in data
     }
-    assert found == {("setup-token", "1.out"), ("setup-token", "setup-token")}
+    assert found == {("setup-token", "1.out")}
     print(f"\n{len(secrets)} secrets searched in {len(places)} places, {sum(len(it) for _, it in places)} bytes")
 
 

@@ -175,6 +175,14 @@ impl Users {
         None
     }
 
+    /// Waits until the cluster has an administrator. All setup tokens are invalid from then on.
+    #[boxed]
+    pub async fn await_administrator(&self) {
+        let mut changes = self.gate.guard.access.subscribe();
+        // The wait cannot fail, because the guard owns the sender.
+        drop(changes.wait_for(|access| access.administrators() > 0).await);
+    }
+
     async fn prepare_access(&self, setup_token: Option<Digest>) -> Result<(), BrokerError> {
         let cluster_secret = random_digest(&*self.gate.env.random);
         self.commit_access(Change::Prepare { cluster_secret, setup_token }).await

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use duramen_auth::Mode;
+use duramen_auth::{Mode, Secret};
 use duramen_broker::{Broker, SecurityOptions};
 use duramen_command::error::CliError;
 use duramen_command::{output, private_file};
@@ -91,15 +91,23 @@ impl Security {
     }
 }
 
-/// Stores and prints a setup token if the cluster has no administrator. The token is never logged.
+/// Offers a setup token until the cluster has an administrator, and then deletes its file.
 async fn offer_setup(env: Env, broker: Arc<Broker>, path: PathBuf, create: Command) {
-    let token = broker.users().setup_token().await;
+    if let Some(token) = broker.users().setup_token().await {
+        publish_token(&env, token, path.clone(), create).await;
+        broker.users().await_administrator().await;
+    }
+    // This also deletes the file of an earlier start.
+    if let Err(error) = env.tasks.blocking("setup-token", move || std::fs::remove_file(path)).await
+        && error.kind() != std::io::ErrorKind::NotFound
+    {
+        tracing::warn!(%error, "could not delete the spent setup token");
+    }
+}
+
+/// Stores and prints a setup token. The token is never logged.
+async fn publish_token(env: &Env, token: Secret, path: PathBuf, create: Command) {
     let offer = move || {
-        let Some(token) = token else {
-            // The file of an earlier start is useless, and usually missing.
-            drop(std::fs::remove_file(&path));
-            return Ok(());
-        };
         let (token, file) = (token.expose(), path.display());
         let stored = private_file::write(&path, &format!("{token}\n"));
         tracing::info!(%file, "the cluster has no administrator: create one with the setup token");
