@@ -200,3 +200,27 @@ def test_home_directory_is_expanded_unless_the_literal_one_exists(tmp_path, exis
     with subprocess.Popen([PROGRAM, *line.split()], cwd=tmp_path, env={"HOME": tmp_path / "home"}, stdin=subprocess.PIPE):
         found = wait_for(lambda: list(tmp_path.glob("*/*/identity.json")))
     assert [it.parent.relative_to(tmp_path) for it in found] == [Path(expected)]
+
+
+def test_consume_and_replay_filter_records(shell):
+    shell.run("produce T -K | --header from=us", b'a|{"mag":2,"at":["Alaska"]}\nb|{"mag":5}\nc|text\nd|{"mag":10}\n')
+    for text, keys in [("value.mag>4", b"bd"), ("value.mag==2.0", b"a"), ("value.at.0==Alaska", b"a"), ("TEXT", b"c"), ("header.from==us&&key!=a", b"bcd")]:
+        for command in ["consume", "replay"]:
+            assert shell.run(f"{command} T -f %k --filter {text}").replace(b"\n", b"") == keys
+    for options in ["", "--group T"]:
+        assert [it["key"] for it in shell.records(f"--filter value.mag>4 --count 1 {options}")] == ["b"]
+    assert [it["key"] for it in shell.records("--group T")] == ["c", "d"]
+    shell.run("consume T --filter key==", code=2)
+    assert "expected a word" in shell.notes
+
+
+def test_filtered_copy_resumes_only_with_its_filter(shell, tmp_path):
+    shell.run("produce T -K :", b"a:no\nb:yes\nc:no\nd:yes" + os.urandom(4000).hex().encode() + b"\ne:no\n")
+    shell.run("topic create filtered -c max.message.bytes=1000")
+    replay = f"replay T --to filtered --state {tmp_path}/state"
+    shell.run(f"{replay} --filter yes", code=1)
+    shell.run("topic alter filtered --reset max.message.bytes")
+    shell.run(replay, code=1)
+    assert "other options" in shell.notes
+    shell.run(f"{replay} --filter yes")
+    assert shell.run("consume filtered -f %k") == b"b\nd\n"

@@ -3,6 +3,7 @@
 mod decode;
 mod ends;
 mod group;
+mod printer;
 
 use std::collections::BTreeMap;
 
@@ -17,12 +18,13 @@ use duramen_command::error::CliError;
 use duramen_command::http_client::HttpArgs;
 use duramen_command::limits::OUTPUT_BYTES;
 use duramen_command::registry::Registry;
-use duramen_command::render::{RenderArgs, Renderer, Shown};
+use duramen_command::render::{RenderArgs, Shown};
 use duramen_command::signals::Signals;
 use duramen_command::{output, values};
 use duramen_types::time::TimeSpec;
 
 use self::decode::Decoder;
+use self::printer::Printer;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -69,6 +71,9 @@ pub struct ConsumeArgs {
     /// Start this many records before the end of each partition
     #[arg(long, value_name = "N")]
     last: Option<u64>,
+    /// Skip records that do not match: plain words, or a test such as 'value.mag > 4 && key == ak'
+    #[arg(long = "filter", value_name = "FILTER")]
+    matching: Option<String>,
     /// Exit after this many records
     #[arg(long, short = 'n', short_alias = 'c', value_name = "N")]
     count: Option<u64>,
@@ -136,8 +141,7 @@ async fn consume(args: ConsumeArgs, context: Context) -> Result<(), CliError> {
         return Err(CliError::Usage("--since is after --until".into()));
     }
     let mut sink = Sink {
-        renderer: args.render.renderer(context.json)?,
-        decoder: args.decoder(&context).await?,
+        printer: Printer::new(&args, &context).await?,
         left: args.count.unwrap_or(u64::MAX),
         buffer: Vec::with_capacity(OUTPUT_BYTES),
     };
@@ -271,8 +275,7 @@ async fn pump(
 
 /// Prints records to stdout, many at a time.
 struct Sink {
-    renderer: Renderer,
-    decoder: Option<Decoder>,
+    printer: Printer,
     left: u64,
     buffer: Vec<u8>,
 }
@@ -285,11 +288,9 @@ impl Sink {
                 break;
             }
             let shown = Shown::view(topic, partition, &record);
-            match &mut self.decoder {
-                Some(decoder) => decoder.render(&self.renderer, shown, &mut self.buffer).await?,
-                None => self.renderer.render(&shown, &mut self.buffer),
+            if self.printer.print(shown, &mut self.buffer).await? {
+                self.left -= 1;
             }
-            self.left -= 1;
             if self.buffer.len() >= OUTPUT_BYTES {
                 self.flush()?;
             }

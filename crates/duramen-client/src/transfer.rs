@@ -45,6 +45,11 @@ pub trait Job {
     /// Stores the progress durably.
     fn save(&self, progress: &Progress) -> impl Future<Output = Result<(), Self::Error>>;
 
+    /// Whether to copy a record. Every run must select the same records.
+    fn selects(&self, _record: &ConsumerRecord) -> bool {
+        true
+    }
+
     /// Returns when to send a record; `None` to send it at once, or an error to end the run before it.
     fn due(&self, _record: &ConsumerRecord) -> Result<Option<Instant>, Self::Error> {
         Ok(None)
@@ -167,6 +172,9 @@ impl<J: Job> Transfer<'_, J> {
                 record = source.next() => record?,
             };
             let Some(record) = record else { break };
+            if !self.job.selects(&record) {
+                continue;
+            }
             // A stop must not come between sending a record and tracking it.
             let Ok(room) = items.reserve().await else { return Ok(()) };
             let target = if self.by_key { by_key(&record, partitions) } else { record.partition };

@@ -8,6 +8,7 @@ pub mod connect;
 pub mod context;
 pub mod direct;
 pub mod error;
+pub mod filter;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
 pub mod global_args;

@@ -13,6 +13,7 @@ use duramen_client::{Client, TopicDescription};
 use duramen_command::connect::ClientArgs;
 use duramen_command::context::Context;
 use duramen_command::error::CliError;
+use duramen_command::filter::RecordFilter;
 use duramen_command::limits::OUTPUT_BYTES;
 use duramen_command::render::{RenderArgs, Renderer, Shown};
 use duramen_command::signals::Signals;
@@ -58,6 +59,9 @@ pub struct ReplayArgs {
     /// Read only records with an earlier timestamp
     #[arg(long, value_name = "TIME")]
     until: Option<String>,
+    /// Skip records that do not match: plain words, or a test such as 'value.mag > 4 && key == ak'
+    #[arg(long = "filter", value_name = "FILTER")]
+    matching: Option<String>,
     /// Topic to write to; default: stdout
     #[arg(long, value_name = "TOPIC")]
     to: Option<String>,
@@ -94,6 +98,7 @@ pub(crate) async fn run(args: ReplayArgs, context: Context) -> Result<(), CliErr
         return Err(CliError::Usage("--to must be a different topic than the one to read".into()));
     }
     let (since, until) = args.times(&context)?;
+    let filter = RecordFilter::parse(args.matching.as_deref())?;
     let client = args.client.connect(&context).await?;
     let mut signals = Signals::with_forced_exit(&context.env)?;
     let topic = signals.interruptible(client.admin().describe_topic(&args.topic)).await?;
@@ -102,7 +107,7 @@ pub(crate) async fn run(args: ReplayArgs, context: Context) -> Result<(), CliErr
         let plan = signals
             .interruptible(Plan::new(&client, &topic, &args.selection(), since, until))
             .await?;
-        return show(&args, &context, &client, (&topic, &plan), &mut signals).await;
+        return show(&args, &context, &client, (&topic, &plan, &filter), &mut signals).await;
     };
     let target = signals.interruptible(client.admin().describe_topic(&to)).await?;
     args.check_partitions(&topic, &target)?;
@@ -119,6 +124,7 @@ pub(crate) async fn run(args: ReplayArgs, context: Context) -> Result<(), CliErr
         selection: args.selection(),
         since,
         until,
+        filter,
         restart: args.restart,
         merge: args.by_key || args.tempo.is_some(),
     };
@@ -148,6 +154,7 @@ impl ReplayArgs {
             to_offset: self.to_offset,
             since: self.since.clone(),
             until: self.until.clone(),
+            filter: self.matching.clone(),
             by_key: self.by_key,
         }
     }
@@ -182,7 +189,7 @@ async fn show(
     args: &ReplayArgs,
     context: &Context,
     client: &Client,
-    (topic, plan): (&TopicDescription, &Plan),
+    (topic, plan, filter): (&TopicDescription, &Plan, &RecordFilter),
     signals: &mut Signals,
 ) -> Result<(), CliError> {
     let renderer = args.render.renderer(context.json)?;
@@ -190,13 +197,13 @@ async fn show(
         .interruptible(Source::open(client, topic, &plan.left(), args.tempo.is_some(), 1))
         .await?;
     let mut buffer = Vec::with_capacity(OUTPUT_BYTES);
-    let shown = print(&mut source, args.pace(), &renderer, &mut buffer, signals).await;
+    let shown = print((&mut source, filter), args.pace(), &renderer, &mut buffer, signals).await;
     output::write(&buffer)?;
     shown
 }
 
 async fn print(
-    source: &mut Source,
+    (source, filter): (&mut Source, &RecordFilter),
     mut pace: Pace,
     renderer: &Renderer,
     buffer: &mut Vec<u8>,
@@ -209,6 +216,9 @@ async fn print(
             record = source.next() => record?,
         };
         let Some(record) = record else { return Ok(()) };
+        if !filter.matches_stored(&record) {
+            continue;
+        }
         if let Some(due) = pace.due(record.timestamp) {
             output::write(buffer)?;
             buffer.clear();

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use duramen_command::error::CliError;
 use duramen_command::output;
 use duramen_command::registry::{Registry, segment};
-use duramen_command::render::{Renderer, Shown};
 use duramen_schema::limits::REFERENCES_MAX;
 use duramen_schema::{Form, Reference, SchemaId, SchemaType, ValueDecoder, framed_value};
 use serde::Deserialize;
@@ -35,22 +34,11 @@ impl Decoder {
         Self { registry, known: BTreeMap::new(), has_warned: false, false_keys: 0 }
     }
 
-    pub(super) async fn render(
-        &mut self,
-        renderer: &Renderer,
-        record: Shown<'_>,
-        out: &mut Vec<u8>,
-    ) -> Result<(), CliError> {
-        let key = self.decode_key(record.key).await?;
-        let value = self.decode(record.value).await?;
-        let mut shown = record;
-        (shown.key, shown.value) = (key.as_deref().or(shown.key), value.as_deref().or(shown.value));
-        renderer.render(&shown, out);
-        Ok(())
-    }
-
     /// A number in binary can look like any schema id, also one that the user may not read.
-    async fn decode_key(&mut self, key: Option<&[u8]>) -> Result<Option<Vec<u8>>, CliError> {
+    pub(super) async fn decode_key(
+        &mut self,
+        key: Option<&[u8]>,
+    ) -> Result<Option<Vec<u8>>, CliError> {
         let is_new = key
             .and_then(framed_value)
             .is_some_and(|(id, _)| id.0 > 0 && !self.known.contains_key(&id));
@@ -62,7 +50,10 @@ impl Decoder {
         Ok(text)
     }
 
-    async fn decode(&mut self, bytes: Option<&[u8]>) -> Result<Option<Vec<u8>>, CliError> {
+    pub(super) async fn decode(
+        &mut self,
+        bytes: Option<&[u8]>,
+    ) -> Result<Option<Vec<u8>>, CliError> {
         let Some((id, payload)) = bytes.and_then(framed_value).filter(|(id, _)| *id != SchemaId(0))
         else {
             return Ok(None);

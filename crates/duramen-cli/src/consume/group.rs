@@ -12,15 +12,15 @@ use duramen_command::context::Context;
 use duramen_command::error::{CliError, full_text};
 use duramen_command::limits::OUTPUT_BYTES;
 use duramen_command::partitions::compact;
-use duramen_command::render::{Renderer, Shown};
+use duramen_command::render::Shown;
 use duramen_command::signals::Signals;
 use duramen_command::{output, values};
 use duramen_report::shell::duramen;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::ConsumeArgs;
-use super::decode::Decoder;
 use super::ends::Ends;
+use super::printer::Printer;
 use crate::limits;
 
 /// Options that are only available with `--group`.
@@ -65,8 +65,7 @@ pub(super) async fn run(
     group: &str,
     context: &Context,
 ) -> Result<(), CliError> {
-    let renderer = args.render.renderer(context.json)?;
-    let decoder = args.decoder(context).await?;
+    let printer = Printer::new(args, context).await?;
     let options = args.group_options(context)?;
     let subscription = match &args.group.pattern {
         Some(pattern) => GroupSubscription::pattern(pattern),
@@ -85,8 +84,7 @@ pub(super) async fn run(
         idle_exit: args.group.idle_exit,
         left: args.count.unwrap_or(u64::MAX),
         last: Instant::now(),
-        renderer,
-        decoder,
+        printer,
         buffer: Vec::with_capacity(OUTPUT_BYTES),
         written: Vec::new(),
     };
@@ -146,8 +144,7 @@ struct Reader<'a> {
     left: u64,
     /// When the last record arrived.
     last: Instant,
-    renderer: Renderer,
-    decoder: Option<Decoder>,
+    printer: Printer,
     buffer: Vec<u8>,
     /// The tickets of the buffered records. The records count as processed once they are written.
     written: Vec<Ticket>,
@@ -205,12 +202,11 @@ impl Reader<'_> {
         }
         let (record, ticket) = record.into_parts();
         let shown = Shown::owned(&record);
-        match &mut self.decoder {
-            Some(decoder) => decoder.render(&self.renderer, shown, &mut self.buffer).await?,
-            None => self.renderer.render(&shown, &mut self.buffer),
+        if self.printer.print(shown, &mut self.buffer).await? {
+            self.left -= 1;
         }
+        // A record that the filter excludes is committed too.
         self.written.push(ticket);
-        self.left -= 1;
         self.last = Instant::now();
         if self.buffer.len() >= OUTPUT_BYTES || self.written.len() >= limits::GROUP_RECORDS {
             self.flush()?;

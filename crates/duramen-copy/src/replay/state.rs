@@ -28,6 +28,8 @@ pub(super) struct Selection {
     pub(super) to_offset: Option<u64>,
     pub(super) since: Option<String>,
     pub(super) until: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) filter: Option<String>,
     pub(super) by_key: bool,
 }
 
@@ -315,6 +317,8 @@ mod tests {
         state.check(ClusterId::NIL, topics, &same, path).unwrap();
         let other = Selection { by_key: true, ..same.clone() };
         assert!(state.check(ClusterId::NIL, topics, &other, path).is_err());
+        let filtered = Selection { filter: Some("key == a".into()), ..same.clone() };
+        assert!(state.check(ClusterId::NIL, topics, &filtered, path).is_err());
         let again = (TopicId::NIL, TopicId::from_bytes([1; 16]));
         assert!(state.check(ClusterId::NIL, again, &same, path).is_err());
     }

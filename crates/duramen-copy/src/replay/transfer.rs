@@ -10,6 +10,7 @@ use duramen_client::transfer::{Doubt, Job, Progress, Transfer};
 use duramen_client::{Client, ConsumerRecord, PartitionId, PartitionOffsets, TopicDescription};
 use duramen_command::context::Context;
 use duramen_command::error::CliError;
+use duramen_command::filter::RecordFilter;
 use duramen_command::output;
 use duramen_command::signals::Signals;
 use duramen_report::numbers;
@@ -31,6 +32,7 @@ pub(super) struct Replay {
     pub(super) selection: Selection,
     pub(super) since: Option<i64>,
     pub(super) until: Option<i64>,
+    pub(super) filter: RecordFilter,
     /// Whether to discard an earlier state.
     pub(super) restart: bool,
     /// Whether to merge the source's partitions by timestamp.
@@ -179,6 +181,10 @@ impl Job for Run<'_> {
 
     async fn save(&self, progress: &Progress) -> Result<(), CliError> {
         self.state.at(progress).save(&*self.replay.context.env.disk, &self.replay.path)
+    }
+
+    fn selects(&self, record: &ConsumerRecord) -> bool {
+        self.replay.filter.matches_stored(record)
     }
 
     fn due(&self, record: &ConsumerRecord) -> Result<Option<Instant>, CliError> {

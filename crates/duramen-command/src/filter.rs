@@ -1,0 +1,61 @@
+//! Applies `--filter`, which has the language of the console's search, to records.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use duramen_client::ConsumerRecord;
+use duramen_queue::Filter;
+use duramen_record::PlainRecord;
+use serde_json::value::RawValue;
+
+use crate::error::CliError;
+use crate::render::Shown;
+
+/// Selects records. Without a filter, it selects all of them and copies nothing.
+#[derive(Debug)]
+pub struct RecordFilter(Option<Filter>);
+
+impl RecordFilter {
+    /// Parses the value of `--filter`.
+    pub fn parse(text: Option<&str>) -> Result<Self, CliError> {
+        let parsed = text.map(|text| Filter::parse_search(text, true)).transpose();
+        parsed.map(Self).map_err(|error| CliError::Usage(error.to_string()))
+    }
+
+    /// Whether a record matches as it is stored.
+    pub fn matches_stored(&self, record: &ConsumerRecord) -> bool {
+        self.0.is_none() || self.matches(&Shown::owned(record))
+    }
+
+    /// Whether a record matches as it is printed.
+    pub fn matches(&self, record: &Shown<'_>) -> bool {
+        let Some(filter) = &self.0 else { return true };
+        let headers = record.headers.iter().map(|&(name, value)| {
+            (String::from_utf8_lossy(name).into_owned(), value.map(Bytes::copy_from_slice))
+        });
+        let plain = PlainRecord {
+            key: record.key.map(Bytes::copy_from_slice),
+            headers: headers.collect(),
+            ..PlainRecord::default()
+        };
+        filter.matches_with(&plain, &|path| match path {
+            "" => record.value.map(Bytes::copy_from_slice),
+            path => field(record.value?, path).map(Bytes::from),
+        })
+    }
+}
+
+/// Returns a field of a JSON text as it is written, but a string without its quotes.
+fn field(json: &[u8], path: &str) -> Option<String> {
+    let mut text = str::from_utf8(json).ok()?;
+    for name in path.split('.') {
+        let child = match serde_json::from_str::<Vec<&RawValue>>(text) {
+            Ok(items) => *items.get(name.parse::<usize>().ok()?)?,
+            Err(_) => {
+                serde_json::from_str::<BTreeMap<String, &RawValue>>(text).ok()?.remove(name)?
+            }
+        };
+        text = child.get();
+    }
+    Some(serde_json::from_str::<String>(text).unwrap_or_else(|_| text.to_owned()))
+}
