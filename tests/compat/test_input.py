@@ -224,3 +224,8 @@ def test_filtered_copy_resumes_only_with_its_filter(shell, tmp_path):
     assert "other options" in shell.notes
     shell.run(f"{replay} --filter yes")
     assert shell.run("consume filtered -f %k") == b"b\nd\n"
+
+
+def test_one_of_a_kind_is_singular(shell):
+    assert shell.run("topic alter T --partitions 1").endswith(b"has 1 partition\n")
+    assert b": 1 replica per partition" in shell.run("topic alter T --replicas 1")

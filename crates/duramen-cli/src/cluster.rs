@@ -9,6 +9,7 @@ use duramen_command::context::Context;
 use duramen_command::error::CliError;
 use duramen_command::{output, table};
 use duramen_report::objects::{ClusterJson, NodeJson};
+use duramen_types::plural;
 use serde::Serialize;
 
 use super::recover;
@@ -117,12 +118,17 @@ async fn describe(args: DescribeArgs, context: Context) -> Result<(), CliError> 
     let level = cluster.level;
     output::line(&format!("cluster {id} at feature level {level}, as node {this_node} sees it"))?;
     output::line(&format!(
-        "controller {controller}; {topics} topics, {partitions} partitions, \
-         {leaderless_partitions} without a leader on node {this_node}\n"
+        "controller {controller}; {}, {}, \
+         {leaderless_partitions} without a leader on node {this_node}\n",
+        plural(topics, "topic"),
+        plural(partitions, "partition")
     ))?;
     for node in cluster.nodes.iter().filter(|node| node.leaving) {
         let NodeDescription { id, replicas, .. } = node;
-        output::line(&format!("node {id} is being removed: {replicas} replicas are left on it\n"))?;
+        output::line(&format!(
+            "node {id} is being removed: {} left on it\n",
+            plural(replicas, "replica")
+        ))?;
     }
     for NodeDescription { id, .. } in cluster.nodes.iter().filter(|node| node.disk_full) {
         output::line(&format!(

@@ -8,6 +8,7 @@ use duramen_command::context::Context;
 use duramen_command::error::CliError;
 use duramen_command::{output, table};
 use duramen_report::numbers;
+use duramen_types::plural;
 use indicatif::DecimalBytes;
 use serde_json::{Value, json};
 
@@ -146,7 +147,7 @@ async fn wait_until_removed(admin: &Admin, node: NodeId) -> Result<(), CliError>
         if !found.leaving {
             return Err(CliError::Failed(format!("the removal of node {node} was cancelled")));
         }
-        let mut progress = format!("{} replicas are left on node {node}", found.replicas);
+        let mut progress = format!("{} left on node {node}", plural(found.replicas, "replica"));
         for other in nodes.iter().filter(|it| !it.leaving && (!it.alive || it.disk_full)) {
             let state = if other.alive { "full" } else { "down" };
             progress = format!("{progress}; node {} is {state}", other.id);

@@ -11,7 +11,7 @@ use duramen_command::context::Context;
 use duramen_command::error::CliError;
 use duramen_command::{output, private_file, table};
 use duramen_report::time;
-use duramen_types::{NodeId, Timestamp};
+use duramen_types::{NodeId, Timestamp, plural};
 use serde::Serialize;
 
 /// How long a lost node gets to accept a connection: enough for two repeated attempts of TCP.
@@ -147,7 +147,7 @@ async fn check_lost(plan: &Plan) -> Result<(), RecoveryError> {
 fn progress(verb: &'static str, node: NodeId) -> impl Fn(usize, usize) {
     move |done, all| {
         if done > 0 && done.is_multiple_of(PROGRESS_STEP) {
-            output::note(&format!("node {node}: {verb} {done} of {all} replicas"));
+            output::note(&format!("node {node}: {verb} {done} of {}", plural(all, "replica")));
         }
     }
 }

@@ -20,6 +20,7 @@ use duramen_command::{output, table};
 use duramen_proto::v1;
 use duramen_report::numbers;
 use duramen_report::objects::{ConfigJson, PartitionJson, TopicJson};
+use duramen_types::plural;
 use futures::future::join_all;
 
 use crate::limits;
@@ -246,7 +247,11 @@ async fn alter(args: AlterArgs, context: &Context) -> Result<(), CliError> {
             if context.json {
                 return output::json(&topic_json(topic));
             }
-            output::line(&format!("altered {}: {replicas} replicas per partition", topic.name))?;
+            output::line(&format!(
+                "altered {}: {} per partition",
+                topic.name,
+                plural(replicas, "replica")
+            ))?;
             return match resizing(&topic) {
                 Some(progress) => output::line(&progress),
                 None => Ok(()),
@@ -368,7 +373,10 @@ fn resizing(topic: &TopicDescription) -> Option<String> {
     let done = topic.partitions.iter().filter(|found| found.replicas.len() == wanted).count();
     (done < count).then(|| {
         format!(
-            "{done} of {count} partitions have {wanted} replicas; the others are still changing"
+            "{done} of {} {} {}; the others are still changing",
+            plural(count, "partition"),
+            if done == 1 { "has" } else { "have" },
+            plural(wanted, "replica")
         )
     })
 }

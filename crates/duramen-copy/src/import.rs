@@ -25,6 +25,7 @@ use duramen_command::signals::Signals;
 use duramen_kafka::KafkaSource;
 use duramen_report::escape;
 use duramen_report::numbers;
+use duramen_types::plural;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 use tokio::time::Instant;
@@ -198,7 +199,8 @@ impl<'a> Import<'a> {
                     self.source.held_back(name, partition).await.map_err(CliError::failed)?
                 {
                     output::note(&format!(
-                        "{name}-{partition}: an open transaction holds back {count} offsets, which a later round or import must copy"
+                        "{name}-{partition}: an open transaction holds back {}, which a later round or import must copy",
+                        plural(count, "offset")
                     ));
                 }
             }
@@ -259,11 +261,11 @@ impl Summary {
             return output::json(self);
         }
         output::line(&format!(
-            "{}: {} records copied, {} in total; {} offsets of consumer groups",
+            "{}: {} copied, {} in total; {} of consumer groups",
             self.topic,
-            numbers::grouped(self.written),
+            numbers::count(self.written, "record"),
             numbers::grouped(self.total),
-            self.offsets
+            plural(self.offsets, "offset")
         ))
     }
 }

@@ -18,6 +18,7 @@ use duramen_command::limits::OUTPUT_BYTES;
 use duramen_command::render::{RenderArgs, Renderer, Shown};
 use duramen_command::signals::Signals;
 use duramen_command::{output, values};
+use duramen_types::plural;
 
 use pace::Pace;
 use plan::Plan;
@@ -176,9 +177,9 @@ impl ReplayArgs {
         if self.by_key || from == to {
             return Ok(());
         }
+        let from = plural(from, "partition");
         Err(CliError::Usage(format!(
-            "{} has {from} partitions and {} has {to}: use --by-key, or create a topic with {from} \
-             partitions",
+            "{} has {from} and {} has {to}: use --by-key, or create a topic with {from}",
             source.name, target.name
         )))
     }

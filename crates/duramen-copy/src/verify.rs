@@ -17,7 +17,7 @@ use duramen_log::{
     VerifyReport,
 };
 use duramen_record::{BatchError, split_batches};
-use duramen_types::{LogIndex, Offset, Term};
+use duramen_types::{LogIndex, Offset, Term, plural};
 use serde::Serialize;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -135,7 +135,7 @@ pub(crate) async fn run(args: VerifyArgs, context: &Context) -> Result<(), CliEr
         let mut next = check(disk, dir, journal.1.as_ref());
         next.finding.topic = names.of(&next.finding.partition);
         if context.verbose > 0 {
-            output::note(&format!("{}: {} entries", dir.display(), next.finding.entries));
+            output::note(&format!("{}: {}", dir.display(), plural(next.finding.entries, "entry")));
         }
         checked.push(next);
     }
@@ -249,8 +249,10 @@ impl Walk {
                 self.records += records;
             }
             Ok((_, records, _)) => self.problems.push(format!(
-                "entry {}: its batches contain {records} records instead of {}",
-                header.index, header.records
+                "entry {}: its batches contain {} instead of {}",
+                header.index,
+                plural(records, "record"),
+                header.records
             )),
             Err(error) => self.problems.push(format!("entry {}: {error}", header.index)),
         }
@@ -400,7 +402,7 @@ fn print(findings: &[Finding], disagreements: &[String]) -> Result<(), CliError>
         let state = match (finding.problems.len(), finding.torn) {
             (0, false) => "ok".into(),
             (0, true) => "ok, torn end".into(),
-            (count, _) => format!("{count} PROBLEMS"),
+            (count, _) => plural(count, "problem").to_uppercase(),
         };
         vec![
             finding.label(),
@@ -440,7 +442,10 @@ fn print(findings: &[Finding], disagreements: &[String]) -> Result<(), CliError>
     let problems: usize = findings.iter().map(|finding| finding.problems.len()).sum();
     let (replicas, disagreements) = (findings.len(), disagreements.len());
     output::line(&format!(
-        "\n{replicas} replicas, {problems} problems, {disagreements} disagreements"
+        "\n{}, {}, {}",
+        plural(replicas, "replica"),
+        plural(problems, "problem"),
+        plural(disagreements, "disagreement")
     ))
 }
 

@@ -23,6 +23,7 @@ use duramen_command::limits::{RECORD_BYTES_MAX, SPINNER_TICK};
 use duramen_command::output;
 use duramen_command::signals::Signals;
 use duramen_report::numbers;
+use duramen_types::plural;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::limits;
@@ -213,7 +214,7 @@ pub(crate) async fn run(command: BenchCommand, mut context: Context) -> Result<(
     let mut signals = Signals::new()?;
     let cluster = match command.starts_cluster() {
         true => {
-            output::note(&format!("starting {} nodes", args.nodes));
+            output::note(&format!("starting {}", plural(args.nodes, "node")));
             let starting =
                 LocalCluster::start(&mut context, args.nodes, args.dir.as_deref(), args.secure);
             Some(signals.interruptible(starting).await?)

@@ -17,6 +17,7 @@ use duramen_command::output;
 use duramen_command::signals::Signals;
 use duramen_env::Env;
 use duramen_server::faults::{EXAMPLE, Occurrence, Plan, Target};
+use duramen_types::plural;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -156,8 +157,9 @@ impl Home {
         let earlier = earlier.max().unwrap_or(args.nodes);
         if earlier != args.nodes {
             return Err(CliError::Usage(format!(
-                "{} contains the data of {earlier} nodes; use --nodes {earlier} or another --dir",
-                dir.display()
+                "{} contains the data of {}; use --nodes {earlier} or another --dir",
+                dir.display(),
+                plural(earlier, "node")
             )));
         }
         Ok(Self::Given(dir))

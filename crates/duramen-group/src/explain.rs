@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
-use duramen_types::{Offset, Timestamp, TopicId, TopicPartition};
+use duramen_types::{Offset, Timestamp, TopicId, TopicPartition, plural};
 
 use crate::assign::partitions;
 use crate::group::Group;
@@ -219,7 +219,9 @@ impl fmt::Display for Named<'_> {
             R::NotSubscribed { topic } => {
                 write!(f, "no member subscribes to topic {}", self.topic(*topic))
             }
-            R::UnknownPartition { count } => write!(f, "the topic has {count} partitions"),
+            R::UnknownPartition { count } => {
+                write!(f, "the topic has {}", plural(count, "partition"))
+            }
             R::TargetDue => write!(f, "the coordinator has not assigned the partitions yet"),
             R::WaitsForRevocation { partition, holder, next, waiting_ms, removed_in_ms } => {
                 let partition = self.partition(*partition);
@@ -229,12 +231,10 @@ impl fmt::Display for Named<'_> {
                 let Some(ms) = removed_in_ms else { return Ok(()) };
                 write!(f, "; {holder} is removed in {} otherwise", Span(*ms))
             }
-            R::Silent { member, silent_ms, expires_in_ms } => write!(
-                f,
-                "no heartbeat from {member} for {}; it is removed in {}",
-                Span(*silent_ms),
-                Span(*expires_in_ms)
-            ),
+            R::Silent { member, silent_ms, expires_in_ms } => {
+                let (silent, left) = (Span(*silent_ms), Span(*expires_in_ms));
+                write!(f, "no heartbeat from {member} for {silent}; it is removed in {left}")
+            }
             R::Away { member, expires_in_ms } => {
                 write!(f, "{member} has left temporarily")?;
                 expires_in_ms.iter().try_for_each(|ms| {
@@ -245,19 +245,16 @@ impl fmt::Display for Named<'_> {
                 let ago = Span(*ago_ms);
                 write!(f, "{member} is no longer a member but sent a request {ago} ago")
             }
-            R::Idle { members } => write!(
-                f,
-                "{members} members have no partition, because there are too few partitions"
-            ),
+            R::Idle { members } => {
+                write!(f, "too few partitions: none is left for {}", plural(members, "member"))
+            }
             R::NeverCommitted { partition, holder } => {
                 write!(f, "{holder} reads {} but has never committed", self.partition(*partition))
             }
-            R::Stalled { partition, holder, committed, lag, for_ms } => write!(
-                f,
-                "{holder} holds {}, which has stayed at {committed} for {}, {lag} records behind",
-                self.partition(*partition),
-                Span(*for_ms)
-            ),
+            R::Stalled { partition, holder, committed, lag, for_ms } => {
+                write!(f, "{holder} holds {}, which has stayed at ", self.partition(*partition))?;
+                write!(f, "{committed} for {}, {} behind", Span(*for_ms), plural(lag, "record"))
+            }
             R::BelowLogStart { partition, committed, log_start } => write!(
                 f,
                 "{} is committed up to {committed}, but starts at {log_start} now",
@@ -274,7 +271,7 @@ impl fmt::Display for Named<'_> {
             R::Reading { partition, holder, lag, committed_ago_ms } => {
                 let (partition, ago) = (self.partition(*partition), Span(*committed_ago_ms));
                 write!(f, "{holder} reads {partition}, committed {ago} ago")?;
-                lag.iter().try_for_each(|lag| write!(f, ", {lag} records behind"))
+                lag.iter().try_for_each(|lag| write!(f, ", {} behind", plural(lag, "record")))
             }
         }
     }

@@ -42,8 +42,7 @@ pub fn grouped(number: u64) -> String {
 
 /// Formats a number with its noun in singular or plural.
 pub fn count(number: u64, what: &str) -> String {
-    let number_text = grouped(number);
-    if number == 1 { format!("{number_text} {what}") } else { format!("{number_text} {what}s") }
+    duramen_types::plural(grouped(number), what)
 }
 
 /// Formats a rate as an integer with thousands separators.

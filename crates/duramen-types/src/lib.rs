@@ -12,6 +12,7 @@ pub mod label;
 mod level;
 mod name_kind;
 mod number;
+mod plural;
 pub mod reset;
 #[cfg(feature = "durations")]
 mod size;
@@ -29,6 +30,7 @@ pub use number::{
     LedgerEntry, LedgerId, LogIndex, MetadataIndex, NodeId, Offset, PartitionId, ProducerEpoch,
     ProducerId, QueueId, ReplicaId, Sequence, Term,
 };
+pub use plural::plural;
 #[cfg(feature = "durations")]
 pub use size::parse_size;
 pub use timestamp::Timestamp;

@@ -16,6 +16,7 @@ use duramen_command::render::Shown;
 use duramen_command::signals::Signals;
 use duramen_command::{output, values};
 use duramen_report::shell::duramen;
+use duramen_types::plural;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::ConsumeArgs;
@@ -315,7 +316,7 @@ fn told(event: &GroupEvent) -> Option<String> {
         GroupEvent::Disconnected(error) => {
             format!("the coordinator is unreachable, retrying: {}", full_text(error))
         }
-        GroupEvent::Missed(count) => format!("{count} events were not reported"),
+        GroupEvent::Missed(count) => format!("{} not reported", plural(count, "event")),
         // The previous event already described it, or this command caused it.
         _ => return None,
     })

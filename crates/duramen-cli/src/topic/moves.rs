@@ -10,6 +10,7 @@ use duramen_command::context::Context;
 use duramen_command::error::CliError;
 use duramen_command::output;
 use duramen_report::objects::ReplacementJson;
+use duramen_types::plural;
 
 use super::{ask_nodes, topic_json};
 use crate::limits;
@@ -113,7 +114,8 @@ pub(super) fn describe(replacement: &ReplacementDescription) -> String {
     } else {
         format!("a replica moves from node {from} to node {to}")
     };
-    let behind = lag_entries.map(|lag| format!(", {lag} entries behind")).unwrap_or_default();
+    let behind =
+        lag_entries.map(|lag| format!(", {} behind", plural(lag, "entry"))).unwrap_or_default();
     format!("{what}: {}{behind}", words(*state))
 }
 

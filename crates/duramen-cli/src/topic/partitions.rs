@@ -7,6 +7,7 @@ use duramen_command::connect::ClientArgs;
 use duramen_command::context::Context;
 use duramen_command::error::CliError;
 use duramen_command::output;
+use duramen_types::plural;
 use serde_json::json;
 
 const LEAD: &str = "\
@@ -91,7 +92,7 @@ pub(super) async fn grow(
         topic = admin.add_partitions(name, total).await?;
     }
     if !context.json {
-        output::line(&format!("{name} has {total} partitions"))?;
+        output::line(&format!("{name} has {}", plural(total, "partition")))?;
     }
     Ok(Some(topic))
 }

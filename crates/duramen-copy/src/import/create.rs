@@ -4,6 +4,7 @@ use duramen_client::{Client, ClientError, ErrorCode, NewTopic};
 use duramen_command::error::CliError;
 use duramen_command::output;
 use duramen_kafka::KafkaSource;
+use duramen_types::plural;
 
 /// Creates a topic with the settings that it has in Kafka, or names those in which it differs.
 pub(super) async fn create(
@@ -38,7 +39,8 @@ pub(super) async fn create(
             return Ok(());
         }
         return Err(CliError::Failed(format!(
-            "topic {name:?} has {partitions} partitions in Kafka, but {present} in this cluster"
+            "topic {name:?} has {} in Kafka, but {present} in this cluster",
+            plural(partitions, "partition")
         )));
     }
     let is_compacted = settings.get("cleanup.policy").is_some_and(|it| it.contains("compact"));

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use duramen_command::error::CliError;
 use duramen_command::output;
 use duramen_command::registry::{Method, Registry, segment};
+use duramen_types::plural;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -67,8 +68,8 @@ impl SchemaCopy {
         if !new.is_empty() {
             self.copied.extend(new);
             output::note(&format!(
-                "{} versions of schemas are in both registries",
-                self.copied.len()
+                "{} in both registries",
+                plural(self.copied.len(), "schema version")
             ));
         }
         Ok(())

@@ -101,8 +101,8 @@ impl Replay {
             && let Some(state) = State::load(disk, &self.path)?
         {
             state.check(cluster, topics, &self.selection, &self.path)?;
-            let done = numbers::grouped(state.written);
-            output::note(&format!("resuming: {done} records have been written already"));
+            let done = numbers::count(state.written, "record");
+            output::note(&format!("resuming: {done} written already"));
             return Ok((state, true));
         }
         let plan =
@@ -128,8 +128,8 @@ impl Replay {
     ) -> Result<(), CliError> {
         if let Err(error) = outcome {
             output::note(&format!(
-                "{} records are written; run the same command again to resume",
-                numbers::grouped(progress.copied)
+                "{} written; run the same command again to resume",
+                numbers::count(progress.copied, "record")
             ));
             return Err(error);
         }
@@ -210,8 +210,9 @@ impl Job for Run<'_> {
                  records the interrupted replay has stored. Add --restart to write all records again"
             ),
             Doubt::SourceShorter(left) => format!(
-                "partition {partition} of the target has {left} more records of this replay than \
-                 the source has now: check both topics"
+                "partition {partition} of the target has {} of this replay than \
+                 the source has now: check both topics",
+                numbers::count(left, "more record")
             ),
         })
     }

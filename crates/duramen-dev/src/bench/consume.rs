@@ -18,7 +18,7 @@ use crate::limits;
 pub(super) async fn run(bench: &Bench, args: &ConsumeArgs) -> Result<Report, CliError> {
     let wanted = args.preload_mb.saturating_mul(1_000_000) / u64::from(bench.args.size);
     let count = wanted.max(u64::from(bench.args.partitions));
-    bench.say(&format!("writing {} records", numbers::grouped(count)));
+    bench.say(&format!("writing {}", numbers::count(count, "record")));
     preload(bench, count).await?;
     if let Some(dir) = bench.data.as_ref().filter(|_| args.cold) {
         drop_cached(dir)

@@ -12,6 +12,7 @@ use duramen_client::{
 use duramen_command::error::CliError;
 use duramen_command::limits::DELIVERIES;
 use duramen_env::Tasks;
+use duramen_types::plural;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
@@ -87,7 +88,11 @@ pub(super) async fn run(bench: &Bench, args: &E2eArgs) -> Result<Report, CliErro
     let sent = outcome.borrow().clone();
     let lost = sent.acknowledged.saturating_sub(seen);
     let error = sent.error.or((lost > 0).then(|| {
-        format!("{lost} acknowledged records were not received within {}s", PATIENCE.as_secs())
+        format!(
+            "{} did not arrive within {}s",
+            plural(lost, "acknowledged record"),
+            PATIENCE.as_secs()
+        )
     }));
     let tally = Tally { records: latencies.len(), latencies, errors: sent.errors + lost, error };
     let counted = Counted { tally, used };

@@ -3,6 +3,7 @@
 use duramen_command::error::CliError;
 use duramen_command::output;
 use duramen_report::numbers;
+use duramen_types::plural;
 use serde::Serialize;
 
 use super::Bench;
@@ -93,7 +94,7 @@ impl Report {
         match &self.error {
             None => Ok(()),
             Some(error) => {
-                Err(CliError::Failed(format!("{} records failed: {error}", self.errors)))
+                Err(CliError::Failed(format!("{} failed: {error}", plural(self.errors, "record"))))
             }
         }
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use duramen_server::faults::{
     Change, Kind, Occurrence, Order, Plan, Report, Schedule, Shape, Target, fault_of, mix,
 };
+use duramen_types::plural;
 
 /// An action to execute.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -229,7 +230,7 @@ impl Faults {
                 vec![FaultEffect::Kill { node, down: Duration::ZERO, id }]
             }
             Report::Moved { id, led, moved } => {
-                let detail = format!("{moved} of {led} partitions");
+                let detail = format!("{moved} of {}", plural(led, "partition"));
                 self.hit(now, id, node, 1, detail).into_iter().collect()
             }
         }
