@@ -24,7 +24,7 @@ use duramen_command::context::Context;
 use duramen_command::error::CliError;
 use duramen_command::limits::{DELIVERIES, RECORD_BYTES_MAX};
 use duramen_command::signals::Signals;
-use duramen_command::{output, values};
+use duramen_command::{outage, output, values};
 use duramen_report::numbers;
 use duramen_types::time::TimeSpec;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -176,7 +176,7 @@ pub(crate) async fn run(args: ProduceArgs, context: Context) -> Result<(), CliEr
     let lines = Lines::new(input, growth * RECORD_BYTES_MAX);
     let feeding = Box::pin(pump.feed(lines, deliveries, &mut signals));
     let (fed, refused) = tokio::select! {
-        ended = futures::future::join(feeding, tally(waiting, &mut acknowledged)) => ended,
+        ended = futures::future::join(feeding, tally(waiting, &mut acknowledged, &context)) => ended,
         () = stop.overdue() => (Err(CliError::Interrupted), None),
     };
     pump.bar.finish_and_clear();
@@ -384,6 +384,7 @@ impl Pump {
 async fn tally(
     mut waiting: mpsc::Receiver<Delivery>,
     acknowledged: &mut u64,
+    context: &Context,
 ) -> Option<ClientError> {
     let mut has_warned = false;
     let mut refused = None;
@@ -392,11 +393,7 @@ async fn tally(
             Ok(outcome) => outcome,
             Err(_) => {
                 if !std::mem::replace(&mut has_warned, true) {
-                    output::note(
-                        "no acknowledgement yet: a disk may be full, a queue at its maximum length, nodes \
-                         down, or a quota used. Retrying until --delivery-timeout, which a quota extends; \
-                         press Ctrl-C to stop",
-                    );
+                    Box::pin(note_delay(context)).await;
                 }
                 delivery.await
             }
@@ -411,6 +408,18 @@ async fn tally(
         }
     }
     refused
+}
+
+/// Says why an acknowledgement is late.
+async fn note_delay(context: &Context) {
+    let cause = outage::lost_majority(context).await;
+    let cause = cause.as_deref().unwrap_or(
+        "a disk may be full, a queue at its maximum length, nodes down, or a quota used",
+    );
+    output::note(&format!(
+        "no acknowledgement yet: {cause}. Retrying until --delivery-timeout, which a quota \
+         extends; press Ctrl-C to stop"
+    ));
 }
 
 impl Summary {

@@ -199,7 +199,13 @@ fn layout(partitions: usize, replicas: u32) -> String {
 }
 
 async fn list(args: &ListArgs, context: &Context) -> Result<(), CliError> {
-    let topics = args.client.connect(context).await?.admin().list_topics().await?;
+    let admin = args.client.connect(context).await?.admin();
+    let mut topics = admin.list_topics().await?;
+    let nodes = admin.describe_cluster().await?.nodes;
+    let down: BTreeSet<NodeId> = nodes.iter().filter(|it| !it.alive).map(|it| it.id).collect();
+    for partition in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+        partition.leader = partition.leader.filter(|it| can_lead(*it, &partition.replicas, &down));
+    }
     if context.json {
         return output::json(&topics.into_iter().map(topic_json).collect::<Vec<_>>());
     }
@@ -214,6 +220,13 @@ async fn list(args: &ListArgs, context: &Context) -> Result<(), CliError> {
         ]
     });
     table::print(&["TOPIC", "PARTITIONS", "REPLICAS", "LEADERLESS", "ID"], rows.collect())
+}
+
+/// Whether a leader and a majority of its replicas are up. A node still names the last leader for
+/// some time after that has ended.
+fn can_lead(leader: NodeId, replicas: &[NodeId], down: &BTreeSet<NodeId>) -> bool {
+    let up = replicas.iter().filter(|node| !down.contains(*node)).count();
+    !down.contains(&leader) && up > replicas.len() / 2
 }
 
 async fn describe(args: &NameArgs, context: &Context) -> Result<(), CliError> {
@@ -448,6 +461,16 @@ mod tests {
             merge_leader_view(&mut known, NodeId::new(1), told);
             assert_eq!(known.replacement.unwrap().lag_entries, lag);
         }
+    }
+
+    #[test]
+    fn leader_must_be_up_with_a_majority() {
+        let nodes = [1, 2, 3].map(NodeId::new);
+        let [one, two, three] = nodes;
+        assert!(can_lead(one, &nodes, &BTreeSet::from([two])));
+        assert!(!can_lead(one, &nodes, &BTreeSet::from([one])));
+        assert!(!can_lead(one, &nodes, &BTreeSet::from([two, three])));
+        assert!(can_lead(one, &[one], &BTreeSet::from([two, three])));
     }
 
     #[test]

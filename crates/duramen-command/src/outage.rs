@@ -54,7 +54,7 @@ pub async fn explain(error: CliError, context: &Context) -> CliError {
 }
 
 /// Asks all servers. Returns `None` if one of them reaches a majority, or if none answers.
-async fn lost_majority(context: &Context) -> Option<String> {
+pub async fn lost_majority(context: &Context) -> Option<String> {
     let mut answers = FuturesUnordered::new();
     for server in context.connected.get()? {
         let node = DirectAdmin::new(context, server, HINT_TIMEOUT).ok()?;
