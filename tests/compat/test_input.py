@@ -4,6 +4,7 @@ import gzip
 import json
 import os
 import pty
+import re
 import subprocess
 import time
 from pathlib import Path
@@ -42,6 +43,19 @@ class Shell:
         assert done.returncode == code, done.stderr
         self.notes = done.stderr.decode()
         return done.stdout
+
+    def decline(self, line, code=1):
+        """Runs a command on a terminal, and answers no. Returns its notes and questions."""
+        keyboard, terminal = pty.openpty()
+        os.write(keyboard, b"n\n")
+        assert subprocess.call(self.words(line), stdin=terminal, stderr=terminal, env=self.env, timeout=PATIENCE) == code
+        os.write(terminal, b"\0")
+        shown = b""
+        while b"\0" not in shown:
+            shown += os.read(keyboard, 4096)
+        os.close(terminal)
+        os.close(keyboard)
+        return shown.decode()
 
     def records(self, options=""):
         return [json.loads(it) for it in self.run(f"consume T --json {options}").splitlines()]
@@ -229,3 +243,9 @@ def test_filtered_copy_resumes_only_with_its_filter(shell, tmp_path):
 def test_one_of_a_kind_is_singular(shell):
     assert shell.run("topic alter T --partitions 1").endswith(b"has 1 partition\n")
     assert b": 1 replica per partition" in shell.run("topic alter T --replicas 1")
+
+
+def test_lower_size_limit_says_how_much_it_deletes(shell):
+    shell.run("produce T --compression none", (b"x" * 1000 + b"\n") * 300)
+    assert re.search(r"up to 2\d\d\.\d+ kB of 3\d\d\.\d+ kB will be deleted", shell.decline("topic alter T -c retention.bytes=100000"))
+    assert "up to 0 B of" in shell.decline("topic alter T -c retention.bytes=1GiB")

@@ -242,7 +242,7 @@ async fn describe(args: &NameArgs, context: &Context) -> Result<(), CliError> {
 async fn alter(args: AlterArgs, context: &Context) -> Result<(), CliError> {
     let admin = args.client.connect(context).await?.admin();
     settings::echo(&args.config);
-    Box::pin(settings::confirm_retention(&admin, &args, context.now())).await?;
+    Box::pin(settings::confirm_retention(&admin, &args, context)).await?;
     let set: BTreeMap<String, String> = args.config.into_iter().collect();
     let default = args.reset.iter().any(|key| key == "cleanup.policy").then_some("delete");
     if let Some(policy) = set.get("cleanup.policy").map(String::as_str).or(default) {

@@ -3,16 +3,20 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use duramen_client::{Admin, Start, Timestamp};
+use duramen_client::{Admin, Start};
 use duramen_command::confirm::{ConfirmArgs, would_ask};
+use duramen_command::context::Context;
 use duramen_command::error::CliError;
 use duramen_command::limits::HINT_TIMEOUT;
 use duramen_command::{output, values};
 use duramen_metadata::ConfigKey;
+use duramen_proto::v1;
 use duramen_report::numbers::{count, grouped};
 use duramen_types::describe_duration;
+use indicatif::DecimalBytes;
 
 use super::AlterArgs;
+use crate::survey::Surveyor;
 
 pub(super) fn echo(settings: &[(String, String)]) {
     for (key, value) in settings {
@@ -28,7 +32,7 @@ pub(super) fn echo(settings: &[(String, String)]) {
 pub(super) async fn confirm_retention(
     admin: &Admin,
     args: &AlterArgs,
-    now: Timestamp,
+    context: &Context,
 ) -> Result<(), CliError> {
     let keys = [ConfigKey::RetentionMs, ConfigKey::RetentionBytes];
     if !would_ask(args.growth.yes) || keys.iter().all(|key| new_limit(args, *key).is_none()) {
@@ -44,7 +48,8 @@ pub(super) async fn confirm_retention(
     if age.or(size).is_none() || policy == Some("compact") {
         return Ok(());
     }
-    let oldest = now.saturating_add_millis(-i64::try_from(age.unwrap_or(0)).unwrap_or(i64::MAX));
+    let oldest =
+        context.now().saturating_add_millis(-i64::try_from(age.unwrap_or(0)).unwrap_or(i64::MAX));
     let positions: BTreeMap<_, _> =
         topic.partitions.iter().map(|it| (it.id, Start::Timestamp(oldest))).collect();
     let ask = || {
@@ -82,8 +87,38 @@ pub(super) async fn confirm_retention(
             "of {all}, only about the newest {} in each partition will remain",
             count(bytes, "byte")
         ));
+        let sizes = Box::pin(partition_sizes(args, context)).await;
+        output::note(&match sizes.filter(|it| it.len() == topic.partitions.len()) {
+            Some(sizes) => describe_excess(&sizes, bytes),
+            None => "the amount to delete is unknown, because a size is hidden or a node is down"
+                .to_owned(),
+        });
     }
     ask()
+}
+
+/// Returns the size of the largest replica of each partition that a node reports.
+async fn partition_sizes(args: &AlterArgs, context: &Context) -> Option<Vec<u64>> {
+    let mut surveyor = Surveyor::new(context, &args.client).ok()?;
+    let nodes = surveyor.nodes(v1::DescribeNodeRequest::default()).await.ok()?;
+    let mut sizes = BTreeMap::<u32, u64>::new();
+    for node in &nodes {
+        for (topic, partition) in node.partitions() {
+            if topic == args.name && partition.replicas.contains(&node.id) {
+                let size = sizes.entry(partition.id).or_default();
+                *size = partition.bytes.max(*size);
+            }
+        }
+    }
+    Some(sizes.into_values().collect())
+}
+
+/// Says by how much the partitions exceed a limit.
+fn describe_excess(sizes: &[u64], limit: u64) -> String {
+    let above = |kept: u64| {
+        DecimalBytes(sizes.iter().map(|it| it.saturating_sub(kept)).fold(0, u64::saturating_add))
+    };
+    format!("up to {} of {} will be deleted, in whole segments", above(limit), above(0))
 }
 
 /// Returns `None` if a setting stays, or becomes unlimited or invalid.
