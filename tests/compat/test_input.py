@@ -249,3 +249,14 @@ def test_lower_size_limit_says_how_much_it_deletes(shell):
     shell.run("produce T --compression none", (b"x" * 1000 + b"\n") * 300)
     assert re.search(r"up to 2\d\d\.\d+ kB of 3\d\d\.\d+ kB will be deleted", shell.decline("topic alter T -c retention.bytes=100000"))
     assert "up to 0 B of" in shell.decline("topic alter T -c retention.bytes=1GiB")
+
+
+def test_unlimited_is_accepted_where_it_is_printed(shell):
+    keys = re.findall(r"(\S+) +unlimited", shell.run("topic describe T").decode())
+    assert keys
+    options = " ".join(f"-c {key}=unlimited" for key in [*keys, "retention.ms"])
+    for command in ["alter T", "create boundless"]:
+        config = json.loads(shell.run(f"topic {command} {options} --json"))["config"]
+        assert {it["name"]: int(it["value"]) for it in config if it["explicit"]} == dict.fromkeys(keys, 2**63 - 1) | {"retention.ms": -1}
+    shell.run("topic alter T -c segment.bytes=unlimited", code=1)
+    assert "unlimited" in shell.notes

@@ -170,7 +170,7 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), CliError> {
     let mut topic =
         NewTopic::new(&args.name).partitions(args.partitions).replication_factor(args.replicas);
     settings::echo(&args.config);
-    for (key, value) in args.config {
+    for (key, value) in args.config.into_iter().map(settings::resolve_unlimited) {
         topic = topic.config(key, value);
     }
     if args.validate_only {
@@ -243,7 +243,8 @@ async fn alter(args: AlterArgs, context: &Context) -> Result<(), CliError> {
     let admin = args.client.connect(context).await?.admin();
     settings::echo(&args.config);
     Box::pin(settings::confirm_retention(&admin, &args, context)).await?;
-    let set: BTreeMap<String, String> = args.config.into_iter().collect();
+    let set: BTreeMap<String, String> =
+        args.config.into_iter().map(settings::resolve_unlimited).collect();
     let default = args.reset.iter().any(|key| key == "cleanup.policy").then_some("delete");
     if let Some(policy) = set.get("cleanup.policy").map(String::as_str).or(default) {
         partitions::confirm_policy((&admin, &args.client), &args.name, policy, args.growth.yes)

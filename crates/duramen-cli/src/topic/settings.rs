@@ -9,7 +9,7 @@ use duramen_command::context::Context;
 use duramen_command::error::CliError;
 use duramen_command::limits::HINT_TIMEOUT;
 use duramen_command::{output, values};
-use duramen_metadata::ConfigKey;
+use duramen_metadata::{ConfigKey, InertKey};
 use duramen_proto::v1;
 use duramen_report::numbers::{count, grouped};
 use duramen_types::describe_duration;
@@ -26,6 +26,20 @@ pub(super) fn echo(settings: &[(String, String)]) {
             _ => {}
         }
     }
+}
+
+/// Replaces `unlimited` with the largest number, which `topic describe` prints as this word, if the
+/// nodes accept only the number.
+pub(super) fn resolve_unlimited((key, value): (String, String)) -> (String, String) {
+    let accepts = |text: &str| {
+        ConfigKey::parse(&key).is_ok_and(|it| it.canonical(text).is_ok())
+            || InertKey::find(&key).is_some_and(|it| it.canonical(text).is_ok())
+    };
+    let largest = i64::MAX.to_string();
+    if value.trim().eq_ignore_ascii_case("unlimited") && !accepts(&value) && accepts(&largest) {
+        return (key, largest);
+    }
+    (key, value)
 }
 
 /// Asks on a terminal if a change lowers the retention.
