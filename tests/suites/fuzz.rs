@@ -1,4 +1,4 @@
-//! Runs every decoder with damaged inputs for a short time, and checks that failures are detected.
+//! Runs every decoder with a fixed number of damaged inputs, and checks that failures are detected.
 
 use std::process::{Command, Output};
 
@@ -18,10 +18,10 @@ fn errors(output: &Output) -> String {
 
 #[test]
 fn every_decoder_survives_arbitrary_input() {
-    let (output, figures) = fuzz(&["--seconds", "20", "--seed", "7"]);
+    let (output, figures) = fuzz(&["--inputs", "4000", "--seed", "7"]);
     assert!(output.status.success(), "{}", errors(&output));
     for (name, executions) in figures["by_decoder"].as_object().expect("figures by decoder") {
-        assert!(executions.as_u64() > Some(50), "{name} had {executions} inputs");
+        assert!(executions.as_u64() >= Some(4_000), "{name} had {executions} inputs");
     }
     assert!(figures["accepted"].as_u64() > Some(1_000), "many mutated inputs must be accepted");
     assert_eq!(figures["panics"], 0);

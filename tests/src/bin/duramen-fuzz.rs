@@ -27,6 +27,9 @@ struct Args {
     /// Total duration for all decoders
     #[arg(long, default_value_t = 60)]
     seconds: u64,
+    /// Test this many mutated inputs for each decoder, however long that takes
+    #[arg(long, conflicts_with_all = ["seconds", "coverage"])]
+    inputs: Option<u64>,
     /// Test only this decoder
     #[arg(long)]
     target: Option<String>,
@@ -92,7 +95,12 @@ fn run(args: &Args) -> Result<(Figures, Vec<Finding>), FuzzError> {
     if let (Some(input), Some(target)) = (&args.input, &args.target) {
         return fuzzing::replay(target, input);
     }
-    let sizes = Sizes { seconds: args.seconds, target: args.target.clone(), seed: args.seed };
+    let sizes = Sizes {
+        seconds: if args.inputs.is_some() { 0 } else { args.seconds },
+        inputs: args.inputs.unwrap_or(0),
+        target: args.target.clone(),
+        seed: args.seed,
+    };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|source| FuzzError::Io { action: "start a runtime", source })?;
     if args.coverage {
@@ -113,6 +121,7 @@ fn work(args: &Args) -> ExitCode {
         seed: args.seed,
         from: args.worker.from,
         time: Duration::from_millis(args.worker.worker_ms),
+        inputs: args.inputs.unwrap_or(0),
         progress: noted.clone(),
     };
     let told = fuzzing::work(decoder, &order)

@@ -2,13 +2,13 @@
 //! how they end.
 
 use std::path::{Path, PathBuf};
-use std::process::{ExitStatus, Stdio};
+use std::process::{ExitStatus, Output, Stdio};
 use std::time::Duration;
 
 use duramen_env::Env;
 use duramen_env::fuzz::Decoder;
 use serde_json::{Map, Value};
-use tokio::process::Command;
+use tokio::process::{Child, Command};
 
 use super::judge::judge;
 use super::mutate::Inputs;
@@ -16,7 +16,7 @@ use super::table::{all, find};
 use super::worker::Tally;
 use crate::campaign::{Figures, Finding, progress};
 
-/// Additional time after which an unfinished worker counts as hanging.
+/// Time on one input after which an overdue worker counts as hanging.
 const GRACE: Duration = Duration::from_secs(10);
 
 /// Maximum number of crashes per decoder. The driver then continues with the next decoder.
@@ -60,6 +60,8 @@ fn io(action: &'static str) -> impl FnOnce(std::io::Error) -> FuzzError {
 pub struct Sizes {
     /// Total duration for all decoders.
     pub seconds: u64,
+    /// Minimum number of mutated inputs for each decoder.
+    pub inputs: u64,
     /// Test only this decoder.
     pub target: Option<String>,
     /// Seed for generating the inputs.
@@ -80,7 +82,7 @@ pub async fn run(sizes: &Sizes) -> Result<(Figures, Vec<Finding>), FuzzError> {
     let mut tallies = Vec::new();
     let mut crashes = 0;
     for decoder in decoders {
-        let mut drive = Drive::new(decoder, sizes.seed, share)?;
+        let mut drive = Drive::new(decoder, sizes, share)?;
         drive.run().await?;
         let Tally { executions, accepted, slowest_us, .. } = drive.tally;
         progress(format_args!(
@@ -119,6 +121,7 @@ fn figures(seed: u64, crashes: usize, tallies: &[(&str, Tally)]) -> Figures {
 struct Drive {
     decoder: Decoder,
     seed: u64,
+    inputs: u64,
     time: Duration,
     dir: PathBuf,
     tally: Tally,
@@ -127,12 +130,21 @@ struct Drive {
 }
 
 impl Drive {
-    fn new(decoder: Decoder, seed: u64, time: Duration) -> Result<Self, FuzzError> {
+    fn new(decoder: Decoder, sizes: &Sizes, time: Duration) -> Result<Self, FuzzError> {
         let program = std::env::current_exe().map_err(io("find this program"))?;
         let dir = program.parent().unwrap_or(Path::new(".")).join("fuzz");
         std::fs::create_dir_all(&dir).map_err(io("make a directory for findings"))?;
         let (tally, findings) = (Tally::default(), Vec::new());
-        Ok(Self { decoder, seed, time, dir, tally, crashes: 0, findings })
+        Ok(Self {
+            decoder,
+            seed: sizes.seed,
+            inputs: sizes.inputs,
+            time,
+            dir,
+            tally,
+            crashes: 0,
+            findings,
+        })
     }
 
     async fn run(&mut self) -> Result<(), FuzzError> {
@@ -160,13 +172,14 @@ impl Drive {
         command.args(["--target", self.decoder.name, "--seed", &self.seed.to_string()]);
         command.args(["--worker", "--from", &from.to_string()]);
         command.arg("--worker-ms").arg(time.as_millis().to_string());
+        command.arg("--inputs").arg(self.inputs.to_string());
         command.arg("--progress").arg(&noted);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let running = command.kill_on_drop(true).spawn().map_err(io("start a worker"))?;
-        let ended = tokio::time::timeout(time + GRACE, running.wait_with_output()).await;
+        let ended = await_worker(running, time, &noted).await;
         let crash = match ended {
-            Err(_) => "the worker hangs".to_owned(),
-            Ok(output) => {
+            None => "the worker hangs".to_owned(),
+            Some(output) => {
                 let output = output.map_err(io("wait for a worker"))?;
                 if output.status.success() {
                     self.told(&output.stdout)?;
@@ -203,6 +216,26 @@ impl Drive {
         let repeat = format!("cargo xtask fuzz --target {name} --input {path}");
         self.findings.push(Finding { what, repeat });
         Ok(())
+    }
+}
+
+/// Waits for a worker as long as it has time or makes progress. Returns `None` if it hangs.
+async fn await_worker(
+    worker: Child,
+    time: Duration,
+    noted: &Path,
+) -> Option<std::io::Result<Output>> {
+    let mut ending = Box::pin(worker.wait_with_output());
+    let (mut patience, mut last) = (time + GRACE, None);
+    loop {
+        if let Ok(output) = tokio::time::timeout(patience, &mut ending).await {
+            return Some(output);
+        }
+        let current = std::fs::read(noted).ok();
+        if current == last {
+            return None;
+        }
+        (patience, last) = (GRACE, current);
     }
 }
 
@@ -250,7 +283,7 @@ pub async fn coverage(sizes: &Sizes) -> Result<(Figures, Vec<Finding>), FuzzErro
     let share = (sizes.seconds / decoders.len() as u64).max(1);
     let mut findings = Vec::new();
     for decoder in &decoders {
-        let drive = Drive::new(*decoder, sizes.seed, Duration::ZERO)?;
+        let drive = Drive::new(*decoder, sizes, Duration::ZERO)?;
         let grown = drive.dir.join("coverage").join(decoder.name);
         std::fs::create_dir_all(&grown).map_err(io("make a directory for inputs"))?;
         for (number, seed) in (decoder.seeds)().iter().enumerate() {

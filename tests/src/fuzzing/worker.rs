@@ -28,6 +28,8 @@ pub struct Order {
     pub from: u64,
     /// Duration of the run. The stored inputs are always tested.
     pub time: Duration,
+    /// Number of mutated inputs that are tested even after the time is over.
+    pub inputs: u64,
     /// File for the number of the current input.
     pub progress: PathBuf,
 }
@@ -93,7 +95,8 @@ impl Tally {
     }
 }
 
-/// Tests a decoder until the time is over or there are enough findings.
+/// Tests a decoder until both the time and the required inputs are used up, or there are enough
+/// findings.
 ///
 /// # Errors
 /// The progress file cannot be written.
@@ -103,10 +106,10 @@ pub fn work(decoder: Decoder, order: &Order) -> io::Result<Tally> {
     let clock = Env::real().clock;
     let begin = clock.monotonic();
     let mut tally = Tally::default();
-    let stored = inputs.stored();
+    let required = inputs.stored().saturating_add(order.inputs);
     let mut number = order.from;
     while tally.failures.len() < FINDINGS_MAX
-        && (number < stored || clock.monotonic().saturating_sub(begin) < order.time)
+        && (number < required || clock.monotonic().saturating_sub(begin) < order.time)
     {
         progress.write_all_at(&number.to_le_bytes(), 0)?;
         let input = inputs.nth(number);
