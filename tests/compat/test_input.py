@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import zstandard
 from conftest import Cluster
-from secured import PATIENCE, PROGRAM, Servers, password_login, wait_for
+from secured import GRPC, PATIENCE, PROGRAM, Servers, password_login, wait_for
 
 BOM = "\ufeff".encode()
 LINES = '{"id":"007","note":"é, \\"x\\""}\n{"id":"2","note":"a\\nb"}\n'
@@ -205,10 +205,10 @@ def test_secrets_and_configuration_accept_bom_and_utf16(tmp_path):
         assert "10000000" in servers.run("quota list --json")
 
 
-@pytest.mark.parametrize(("existing", "expected"), [("home", "home/data"), ("~/data", "~/data")])
-def test_home_directory_is_expanded_unless_the_literal_one_exists(tmp_path, existing, expected):
+@pytest.mark.parametrize(("home", "existing", "expected"), [("~", "home", "home/data"), ("$HOME", "home", "home/data"), ("~", "~/data", "~/data")])
+def test_home_directory_is_expanded_unless_the_literal_one_exists(tmp_path, home, existing, expected):
     (tmp_path / existing).mkdir(parents=True)
-    (tmp_path / "node.toml").write_text('dir = "~/data"', "utf-8-sig")
+    (tmp_path / "node.toml").write_text(f'dir = "{home}/data"', "utf-8-sig")
     address = Servers(tmp_path, 1).addresses(0)
     line = f"server --id 1 --config node.toml --listen {address} --seed {address} --exit-with-stdin"
     with subprocess.Popen([PROGRAM, *line.split()], cwd=tmp_path, env={"HOME": tmp_path / "home"}, stdin=subprocess.PIPE):
@@ -260,3 +260,59 @@ def test_unlimited_is_accepted_where_it_is_printed(shell):
         assert {it["name"]: int(it["value"]) for it in config if it["explicit"]} == dict.fromkeys(keys, 2**63 - 1) | {"retention.ms": -1}
     shell.run("topic alter T -c segment.bytes=unlimited", code=1)
     assert "unlimited" in shell.notes
+
+
+def test_empty_data_directory_is_rejected(tmp_path):
+    (tmp_path / "node.toml").write_text('dir = ""')
+    servers = Servers(tmp_path, 1)
+    address = servers.addresses(GRPC)
+    assert "dir is empty" in servers.run(f"server --id 1 --config node.toml --listen {address} --seed {address}", "", code=2)
+
+
+def test_retention_question_follows_the_new_policy(shell):
+    assert "Lower the retention" not in shell.decline("topic alter T -c retention.ms=1d -c cleanup.policy=compact")
+    shell.run("topic alter T -c cleanup.policy=compact --yes")
+    assert "Lower the retention" not in shell.decline("topic alter T -c retention.ms=2d", code=0)
+    for policy in ["-c cleanup.policy=delete", "-c cleanup.policy=compact,delete", "--reset cleanup.policy"]:
+        assert "Lower the retention" in shell.decline(f"topic alter T -c retention.ms=1d {policy}")
+
+
+@pytest.fixture(scope="module")
+def secured(tmp_path_factory):
+    with Servers(tmp_path_factory.mktemp("secured"), 1) as servers:
+        yield servers.start_secured()
+
+
+def test_health_expands_the_home_directory(secured, tmp_path):
+    (tmp_path / "node.toml").write_text(f'tls_dir = "~/certs/node-1"\nlisten = "{secured.addresses(GRPC)}"')
+    subprocess.run([PROGRAM, "health", "--config", "node.toml"], cwd=tmp_path, env={"HOME": secured.home}, check=True, timeout=PATIENCE)
+
+
+def framed(schema):
+    """Returns the Avro string "hi" with the id of a schema."""
+    return b"\0" + schema.to_bytes(4, "big") + b"\4hi"
+
+
+def test_decode_prints_a_value_with_a_forbidden_schema_as_stored(secured):
+    (secured.home / "text.avsc").write_text('"string"')
+    schema = secured.json("schema register hidden-value text.avsc")["id"]
+    secured.create_topic("shop")
+    secured.create_user("shop")
+    secured.run("user key create shop --out shop.key")
+    assert secured.page(1, f"/schemas/ids/{schema}", token=secured.read("shop.key"))[0] == 403
+    (secured.home / "framed").write_bytes((framed(schema) + b"\n") * 2)
+    secured.run("produce shop --raw --file framed")
+    assert secured.run("consume shop --decode").split() == ['"hi"'] * 2
+    assert secured.run("consume shop --decode", password_login("shop")) == secured.run("consume shop")
+    assert secured.printed.count("is unknown, hidden or unreadable") == 1
+
+
+def test_decode_keeps_keys_that_only_look_framed(shell):
+    schema = json.loads(shell.run("schema register T - --type avro --json", b'"string"'))["id"]
+    # These are more unknown ids than the command looks up.
+    keys = [bytes(8), *(framed(it) for it in range(64, 110)), framed(schema)]
+    shell.run("produce T --raw -K :", b"".join(key + b":" + framed(schema) + b"\n" for key in keys))
+    decoded = shell.records("--decode")
+    assert shell.notes.count("printed as they are stored") == 1
+    assert decoded[:-1] == [it | {"value": '"hi"'} for it in shell.records()[:-1]]
+    assert decoded[-1]["key"] == '"hi"'
