@@ -9,8 +9,8 @@
 //! value = a word, or text in single or double quotes
 //! ```
 //!
-//! A search also has the fields `value` and `value.PATH`, the test `contains`, comparisons and plain words.
-//! The filters of queues are stored, so they must remain valid for older nodes.
+//! A search also has the fields `value` and `value.PATH`, the tests `contains` and `icontains`, comparisons
+//! and plain words. The filters of queues are stored, so they must remain valid for older nodes.
 
 mod search;
 
@@ -54,6 +54,8 @@ enum Test {
     OneOf(Vec<String>),
     StartsWith(String),
     Contains(String),
+    /// The part is in lower case.
+    ContainsInAnyCase(String),
     /// The accepted results of a comparison with a value.
     Compares(&'static [Ordering], String),
 }
@@ -168,6 +170,7 @@ impl Test {
             Self::Compares(accepted, value) => {
                 search::compare(found, value).is_some_and(|it| accepted.contains(&it))
             }
+            Self::ContainsInAnyCase(part) => search::lower_case(found).contains(part.as_str()),
             Self::Contains(part) => memchr::memmem::find(found, part.as_bytes()).is_some(),
         }
     }
@@ -218,10 +221,13 @@ impl<'a> Parser<'a> {
             return Err(self.expected("==, !=, in, starts_with or exists"));
         } else if self.skip("contains") {
             Test::Contains(self.enclosed(Self::value)?)
+        } else if self.skip("icontains") {
+            Test::ContainsInAnyCase(search::lower_case(self.enclosed(Self::value)?.as_bytes()))
         } else if let Some((_, accepted)) = COMPARISONS.into_iter().find(|it| self.skip(it.0)) {
             Test::Compares(accepted, self.value()?)
         } else {
-            return Err(self.expected("==, !=, <, <=, >, >=, in, starts_with, contains or exists"));
+            return Err(self
+                .expected("==, !=, <, <=, >, >=, in, starts_with, contains, icontains or exists"));
         };
         Ok(Expression::Test(field, test))
     }

@@ -204,3 +204,8 @@ def test_preview_counts_partitions_without_an_offset(page, nodes, orders, name):
     page.click("Reset offsets")
     page.fill(to="The end")
     page.see("skips 70 records")
+
+
+def test_miss_with_contains_points_to_icontains(page, orders):
+    page.open(f"messages?topic={orders}&filter=header.type+contains+FUND", "use icontains")
+    page.open(f"messages?topic={orders}&filter=header.type+icontains+FUND", "12 of 120 examined")

@@ -55,6 +55,7 @@ const FILTERS = [
   "card declined",
   "value.amount >= 100",
   'value contains "timeout"',
+  "value.place icontains alaska",
   "value.user.id == 42",
   "header.type in (order, refund)",
   "key starts_with eu- && !(header.test exists)",
@@ -296,7 +297,9 @@ class Browser {
     if (key || filter || until)
       return empty(
         "No record matches",
-        key && "The key must match exactly.",
+        key
+          ? "The key must match exactly."
+          : /\bcontains\b/.test(filter) && "To ignore case, use icontains instead of contains.",
         html`<div class="row">${fromFirst}${inKeys}</div>`,
       );
     const isEmpty = from === "first" || (from === "last" && this.fields.last !== "0");

@@ -13,7 +13,7 @@ const EXACT_FLOATS: f64 = 9e15;
 pub(super) fn words(text: &str) -> Option<Vec<String>> {
     let word = |word: &str| {
         let is_syntax = word.contains(['=', '<', '>', '|', '('])
-            || ["&&", "contains", "starts_with"].contains(&word)
+            || ["&&", "contains", "icontains", "starts_with"].contains(&word)
             || ["value.", "header."].iter().any(|it| word.starts_with(it));
         (!is_syntax).then(|| word.trim_matches(['"', '\'']).to_lowercase())
     };
@@ -25,6 +25,11 @@ pub(super) fn has_words(words: &[String], record: &PlainRecord, value: Option<&B
     let parts = record.headers.iter().flat_map(|it| &it.1).chain(&record.key).chain(value);
     let text: String = parts.map(|it| String::from_utf8_lossy(it).to_lowercase() + "\n").collect();
     words.iter().all(|word| text.contains(word))
+}
+
+/// Converts text to lower case. The final sigma becomes the usual one, so that parts of words match.
+pub(super) fn lower_case(text: &[u8]) -> String {
+    String::from_utf8_lossy(text).to_lowercase().replace('ς', "σ")
 }
 
 /// Compares two numbers, two times, or two other texts.

@@ -211,4 +211,15 @@ mod tests {
         ));
         assert!(matches("value.at < '2026-01-02 12:00'", value));
     }
+
+    #[test]
+    fn icontains_ignores_case_and_is_only_for_searches() {
+        let value = r#"{"place": "Öresund", "note": "Alaska"}"#;
+        assert!(matches("value.place icontains öRES", value));
+        assert!(matches("value icontains ΚΟΣ", "κοσμος"));
+        assert!(!matches("value.place contains öres", value));
+        assert!(!matches("value.place icontains alaska", value));
+        assert!(Filter::parse_search("place icontains a", true).is_err());
+        assert!(Filter::parse("key icontains a").is_err());
+    }
 }
