@@ -1,0 +1,35 @@
+"""Decoded keys, AMQP properties, schemas and exchanges in the JSON API."""
+
+import base64
+import json
+
+import pytest
+from http_api import Api
+
+
+@pytest.fixture
+def api(cluster, name):
+    """A client. There is a topic with the test's name and one partition."""
+    api = Api(cluster.nodes[1]["http"])
+    api.post("/v1/topics", {"name": name, "partitions": 1})
+    return api
+
+
+def register(api, subject, schema):
+    with api.using(Content_Type="application/json").open("POST", f"/subjects/{subject}/versions", {"schema": json.dumps(schema)}) as response:
+        return json.load(response)["id"]
+
+
+def framed(part, schema_id, text):
+    """Returns a key or value with a short Avro string."""
+    data = b"\0" + schema_id.to_bytes(4) + bytes([2 * len(text)]) + text.encode()
+    return {part: base64.b64encode(data).decode(), f"{part}_encoding": "base64"}
+
+
+@pytest.mark.parametrize(("unknown_ids", "is_key_decoded"), [(31, True), (32, False)])
+def test_keys_have_their_own_limit_on_schemas(api, name, unknown_ids, is_key_decoded):
+    key, value = register(api, f"{name}-key", "string"), register(api, f"{name}-value", "bytes")
+    others = [framed("key", 1_000_000 + it, "") for it in range(unknown_ids)]
+    api.produce(name, *[{**it, "partition": 0} for it in [*others, framed("key", key, "k") | framed("value", value, "paid")]])
+    [found], _ = api.read(name, filter="""value == '"paid"'""", readable="true")
+    assert ("decoded_key" in found) == is_key_decoded
