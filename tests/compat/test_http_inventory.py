@@ -33,3 +33,10 @@ def test_keys_have_their_own_limit_on_schemas(api, name, unknown_ids, is_key_dec
     api.produce(name, *[{**it, "partition": 0} for it in [*others, framed("key", key, "k") | framed("value", value, "paid")]])
     [found], _ = api.read(name, filter="""value == '"paid"'""", readable="true")
     assert ("decoded_key" in found) == is_key_decoded
+
+
+def test_record_with_a_decoded_key_can_be_produced_again(api, name):
+    api.produce(name, framed("key", register(api, f"{name}-key", "string"), "pay-3"))
+    [found], _ = api.read(name)
+    assert "decoded_key" in found
+    assert api.produce(name, found)[0]["offset"] == 1

@@ -61,6 +61,9 @@ struct NewRecord {
     #[serde(rename = "value_bytes")]
     #[schemars(skip)]
     _value_bytes: Option<IgnoredAny>,
+    #[serde(rename = "decoded_key")]
+    #[schemars(skip)]
+    _decoded_key: Option<IgnoredAny>,
     #[serde(rename = "decoded")]
     #[schemars(skip)]
     _decoded: Option<IgnoredAny>,
