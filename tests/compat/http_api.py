@@ -103,6 +103,6 @@ class Api:
 
 def without_extras(body):
     """Removes the fields that a record has only when it is read."""
-    extras = {"topic", "offset", "timestamp", "value_bytes", "decoded", "decoded_key"}
+    extras = {"topic", "offset", "timestamp", "value_bytes", "decoded", "amqp_properties", "decoded_key"}
     records = [{key: value for key, value in it.items() if key not in extras} for it in body.get("records", [])]
     return {**body, "records": records} if records else body

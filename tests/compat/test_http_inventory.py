@@ -2,7 +2,10 @@
 
 import base64
 import json
+from datetime import UTC, datetime
+from decimal import Decimal
 
+import pika
 import pytest
 from http_api import Api
 
@@ -13,6 +16,12 @@ def api(cluster, name):
     api = Api(cluster.nodes[1]["http"])
     api.post("/v1/topics", {"name": name, "partitions": 1})
     return api
+
+
+@pytest.fixture
+def channel(cluster):
+    with pika.BlockingConnection(pika.URLParameters(f"amqp://{cluster.nodes[1]['amqp']}")) as connection:
+        yield connection.channel()
 
 
 def register(api, subject, schema):
@@ -40,3 +49,17 @@ def test_record_with_a_decoded_key_can_be_produced_again(api, name):
     [found], _ = api.read(name)
     assert "decoded_key" in found
     assert api.produce(name, found)[0]["offset"] == 1
+
+
+def test_amqp_properties_are_readable(api, channel, name):
+    queue = f"{name}-mail"
+    channel.queue_declare(queue, durable=True)
+    channel.confirm_delivery()
+    headers = {"tries": [2], "price": Decimal("-1.5"), "at": datetime.fromtimestamp(9, UTC), "raw": b"\xff"}
+    channel.basic_publish("", queue, b"hi", pika.BasicProperties(priority=5, reply_to="me", headers=headers))
+    [message] = api.get(f"/v1/queues/{queue}/messages", state="ready")["messages"]
+    [record], _ = api.read(message["topic"])
+    shown = {"tries": [2], "price": -1.5, "at": 9, "raw": r"\xff"}
+    assert json.loads(message["amqp_properties"]) == {"priority": 5, "reply_to": "me", "headers": shown}
+    api.produce(name, record, {"headers": [["amqp-properties", "nonsense"]], "partition": 0})
+    assert [it.get("amqp_properties") for it in api.read(name)[0]] == [message["amqp_properties"], None]

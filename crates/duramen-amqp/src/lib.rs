@@ -5,7 +5,7 @@
 //! memory of its connection's node. Exchanges and bindings are in the broker's topology.
 //!
 //! - `format` encodes frames, `message` converts between messages and records, and `arguments` and
-//!   `labels` define what is stored with a queue.
+//!   `labels` define what is stored with a queue. `readable` shows stored properties as JSON.
 //! - `serve` accepts connections. `handshake` opens one, `connection` runs it, `reader` passes its
 //!   commands to a task for each `channel`, and `outbox` collects its output.
 //! - `queues`, `exchanges`, `publish`, `consumer`, `settle` and `transaction` execute the commands,
@@ -42,6 +42,7 @@ mod node;
 mod outbox;
 mod publish;
 mod queues;
+mod readable;
 mod reader;
 mod removal;
 mod routing;

@@ -85,13 +85,8 @@ impl Message {
 
     /// Converts a record of a queue. A record from another protocol gets `id` if it has none.
     pub(crate) fn from_record(record: &PlainRecord, queue: &str, id: impl Fn() -> String) -> Self {
-        let stored = record.header(PROPERTIES).and_then(|bytes| {
-            // Any producer can set this header.
-            let is_small = bytes.len() <= 2 * limits::FRAME_BYTES_MAX as usize;
-            is_small.then(|| decode_properties(bytes).ok())?
-        });
-        let stored =
-            stored.unwrap_or_else(|| BasicProperties::default().with_message_id(short(&id())));
+        let stored = stored_properties(record)
+            .unwrap_or_else(|| BasicProperties::default().with_message_id(short(&id())));
         let mut message = Self::new(queue, &stored, record.value.clone().unwrap_or_default());
         for (name, value) in &record.headers {
             message.add_record_header(name, value.as_deref());
@@ -231,6 +226,13 @@ impl Message {
         }
         Ok(keys)
     }
+}
+
+/// Decodes the header `amqp-properties`, which any producer can set.
+pub(crate) fn stored_properties(record: &PlainRecord) -> Option<BasicProperties> {
+    let bytes = record.header(PROPERTIES)?;
+    let is_small = bytes.len() <= 2 * limits::FRAME_BYTES_MAX as usize;
+    is_small.then(|| decode_properties(bytes).ok())?
 }
 
 fn is_plain(name: &str) -> bool {

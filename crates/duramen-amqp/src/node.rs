@@ -3,7 +3,9 @@
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use duramen_broker::{AmqpListener, Broker, Consumers, ManagementRequest, QueueEdit, Session};
+use duramen_broker::{
+    AmqpListener, Broker, Consumers, ManagementRequest, PlainRecord, QueueEdit, Session,
+};
 use duramen_env::Env;
 use duramen_env::panics::lock;
 use duramen_metadata::{Settings, Topic};
@@ -159,6 +161,10 @@ impl AmqpListener for Node {
 
     fn arguments(&self, binding: &duramen_topology::Binding) -> String {
         management::arguments(binding)
+    }
+
+    fn properties(&self, record: &PlainRecord) -> Option<String> {
+        crate::readable::properties(record)
     }
 
     fn manage(self: Arc<Self>, request: ManagementRequest) -> BoxFuture<'static, (u16, Bytes)> {

@@ -100,6 +100,9 @@ def test_topology_and_connections_of_an_amqp_client_are_shown(page, audit):
             assert row["Client"].startswith("127.0.0.1:") and row["Received"] != "0 B"
             audit()
         page.see("Nothing matches")
+        Api(node["http"]).post("/v1/topics", {"name": "urgent", "partitions": 1})
+        Api(node["http"]).produce("urgent", {"headers": [["amqp-properties", "\x08\x00\x05"]]})
+        page.open("messages?topic=urgent&partition=0&offset=0&open=true", '{"priority":5}')
     finally:
         page.driver.get("about:blank")
         cluster.stop()

@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use duramen_boxed::boxed;
+use duramen_record::PlainRecord;
 use duramen_topology::Binding;
 use duramen_types::{FeatureLevel, NodeId, QueueId};
 use futures::future::BoxFuture;
@@ -24,6 +25,9 @@ pub trait AmqpListener: fmt::Debug + Send + Sync {
 
     /// Returns the arguments of a binding as JSON text.
     fn arguments(&self, binding: &Binding) -> String;
+
+    /// Returns the header `amqp-properties` as JSON text, if the record has a valid one.
+    fn properties(&self, record: &PlainRecord) -> Option<String>;
 
     /// Answers a request of RabbitMQ's management API with a status and JSON.
     fn manage(self: Arc<Self>, request: ManagementRequest) -> BoxFuture<'static, (u16, Bytes)>;

@@ -37,9 +37,10 @@ export const valuePreview = ({ decoded, value, value_encoding: encoding }) =>
 
 /** Shows the place, key, headers and value of a record. @param {LogRecord} record @param {string} [download] The address of the raw value. */
 export function drawRecord(record, download) {
-  const { headers } = record;
+  const { headers, amqp_properties: properties } = record;
   const rows = headers
     .slice(0, HEADERS_MAX)
+    .map((header) => (header[0] === "amqp-properties" && properties ? [header[0], properties] : header))
     .map(
       ([name, text, encoding]) =>
         /** @type {[Node, Node]} */ ([preview({ text: name }), preview({ text, encoding }, FIELD_CHARS)]),

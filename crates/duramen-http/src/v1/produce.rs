@@ -64,6 +64,9 @@ struct NewRecord {
     #[serde(rename = "decoded_key")]
     #[schemars(skip)]
     _decoded_key: Option<IgnoredAny>,
+    #[serde(rename = "amqp_properties")]
+    #[schemars(skip)]
+    _amqp_properties: Option<IgnoredAny>,
     #[serde(rename = "decoded")]
     #[schemars(skip)]
     _decoded: Option<IgnoredAny>,

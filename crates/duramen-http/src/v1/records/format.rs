@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use duramen_broker::{PlainRecord, SchemaError};
+use duramen_broker::{AmqpListener, PlainRecord, SchemaError};
 use duramen_net::Charge;
 use duramen_schema::{Form, SchemaId, SchemaType, ValueDecoder, framed_value};
 use duramen_types::ErrorKind;
@@ -52,6 +52,9 @@ pub(in crate::v1) struct RecordJson {
     decoded: Option<Decoded>,
     #[serde(skip_serializing_if = "Option::is_none")]
     decoded_key: Option<Decoded>,
+    /// The header `amqp-properties` as JSON text, if this node has an AMQP listener.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    amqp_properties: Option<String>,
 }
 
 /// A key or value that has a schema in the registry.
@@ -75,6 +78,8 @@ pub(in crate::v1) struct Known {
     lookups: [usize; 2],
     /// When to ask the registry again, if the last attempt has failed.
     retry_at: Option<Instant>,
+    /// Decodes the properties of AMQP messages.
+    amqp: Option<Arc<dyn AmqpListener>>,
 }
 
 /// The schemas of one request.
@@ -92,7 +97,7 @@ impl Decoders {
             let pause = if is_stuck { limits::SCHEMAS_RETRY } else { Duration::ZERO };
             known.retry_at = loaded.ok().flatten().is_none().then(|| Instant::now() + pause);
         }
-        known.clone()
+        Known { amqp: context.broker.housekeeping().amqp_listener(), ..known.clone() }
     }
 }
 
@@ -200,6 +205,8 @@ impl RecordJson {
         let (value, value_encoding) = cutter.bytes(record.value.as_deref());
         let [decoded_key, decoded] =
             [&record.key, &record.value].map(|it| known.describe(it.as_deref()?, &mut cutter));
+        let amqp_properties = known.amqp.as_ref().and_then(|it| it.properties(record));
+        let amqp_properties = amqp_properties.map(|it| cutter.text(&it));
         let mut headers = Vec::new();
         for (name, value) in &record.headers {
             if cutter.bytes_max == 0 {
@@ -227,6 +234,7 @@ impl RecordJson {
             truncated: cutter.has_cut,
             decoded,
             decoded_key,
+            amqp_properties,
         }
     }
 }
