@@ -63,3 +63,11 @@ def test_amqp_properties_are_readable(api, channel, name):
     assert json.loads(message["amqp_properties"]) == {"priority": 5, "reply_to": "me", "headers": shown}
     api.produce(name, record, {"headers": [["amqp-properties", "nonsense"]], "partition": 0})
     assert [it.get("amqp_properties") for it in api.read(name)[0]] == [message["amqp_properties"], None]
+
+
+def test_explain_finds_the_newest_record_with_a_decoded_key(api, name):
+    schema_id = register(api, f"{name}-key", "string")
+    api.produce(name, *[framed("key", schema_id, it) for it in ("pay-3", "pay-3", "pay-4")], {"key": "plain"})
+    assert api.get("/v1/explain", topic=name, group=name, key="pay-3")["reason"] == "not-stored"
+    for key, offset in ("pay-3", 1), ("plain", 3):
+        assert api.get("/v1/explain", topic=name, group=name, key=key, readable="true")["record"]["offset"] == offset

@@ -70,6 +70,7 @@ def test_keys_logical_types_and_protobuf_are_decoded_and_found(page, nodes, api,
     page.click("1")
     page.click(f"PROTOBUF, id {proto}")
     page.see(f"{name}-money, version 1")
+    page.open(f"explain?topic={name}&group={name}&by=key&key=pay-3", "Show the record")
 
 
 def test_topology_and_connections_of_an_amqp_client_are_shown(page, audit):

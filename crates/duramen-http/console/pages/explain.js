@@ -20,7 +20,7 @@ export function show(page) {
   let round = 0;
   const question = () => {
     const { topic, group, key, offset, time, partition } = query;
-    return { topic, group, key, offset, time: time && zoned(time), partition };
+    return { topic, group, key, offset, time: time && zoned(time), partition, readable: Boolean(key) };
   };
   const explain = async () => {
     const started = ++round;
@@ -37,11 +37,12 @@ export function show(page) {
   });
   page.head("Explain");
   page.equivalent = () => {
-    const { topic = "TOPIC", group = "GROUP", ...rest } = question();
+    const { topic = "TOPIC", group = "GROUP", readable, ...rest } = question();
     const options = Object.entries(rest).flatMap(([name, value]) => (value ? { option: `--${name}`, value } : []));
     return {
       commands: [["explain", { operand: topic }, { option: "--group", value: group }, options]],
-      requests: [{ path: api(["explain"], { topic, group, ...rest }) }],
+      note: readable ? "The command does not decode keys that have a schema. The request below does." : undefined,
+      requests: [{ path: api(["explain"], { topic, group, ...rest, readable }) }],
     };
   };
   page.add(html`<form class="card fields" @submit=${submit}>

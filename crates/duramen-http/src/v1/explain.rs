@@ -2,12 +2,14 @@
 
 mod verdict;
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_broker::{BrokerError, Operation, Position, Resource};
+use duramen_broker::{BrokerError, Operation, PlainRecords, Position, Resource};
 use duramen_metadata::Topic;
 use duramen_record::partition_for_key;
 use duramen_report::objects::{ExplanationJson, GroupJson};
+use duramen_schema::Form;
 use duramen_types::Timestamp;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -17,7 +19,9 @@ use self::verdict::{Case, Finding, Presence, Record};
 use super::list::within;
 use super::nodes::count;
 use super::offsets::{Located, Offsets, select};
+use super::records::format::{Decoders, Known};
 use super::records::scan::{self, SEARCH_FETCH_BYTES};
+use super::records::search::Search;
 use super::route::{Nothing, Reply};
 use super::{ApiError, Context, groups};
 use crate::limits;
@@ -34,6 +38,9 @@ pub(super) struct Question {
     group: String,
     /// The newest record with this key.
     key: Option<String>,
+    /// Compares `key` with the decoded form of keys that have a schema.
+    #[serde(default)]
+    readable: bool,
     /// The record at this offset. It needs `partition` if the topic has several.
     offset: Option<u64>,
     /// The first record with this time or a later one.
@@ -77,7 +84,8 @@ async fn find(
         let seconds = within("seconds", question.seconds, limits::SEARCH_SECONDS_MAX)?;
         let deadline =
             Instant::now() + Duration::from_secs(seconds.unwrap_or(limits::SEARCH_SECONDS));
-        return by_key(context, topic, partitions, key, deadline).await;
+        return by_key(context, topic, partitions, (key.as_str(), question.readable), deadline)
+            .await;
     }
     if let Some(time) = &question.time {
         return by_time(context, topic, &partitions, context.time(time)?).await;
@@ -160,9 +168,10 @@ async fn by_key(
     context: &Context,
     topic: &Topic,
     mut partitions: Vec<u32>,
-    key: &str,
+    (key, is_readable): (&str, bool),
     deadline: Instant,
 ) -> Reply<Finding> {
+    let wanted = Arc::new(Key::new(key, is_readable)?);
     let usual = partition_for_key(key.as_bytes(), count(topic.partitions.len())).get();
     partitions.sort_by_key(|partition| *partition != usual);
     let mut all = context.locate_now(topic, &partitions, Position::First).await?;
@@ -175,7 +184,7 @@ async fn by_key(
         let (mut end, mut window) = (bounds.end, WINDOW_RECORDS.0);
         while end > bounds.log_start {
             let start = end.saturating_sub(window).max(bounds.log_start);
-            match newest(context, (topic, partition), start..end, key, deadline).await {
+            match newest(context, (topic, partition), start..end, &wanted, deadline).await {
                 Ok(None) => {}
                 Ok(Some((offset, time))) => {
                     let presence = Presence::Present;
@@ -205,7 +214,7 @@ async fn newest(
     context: &Context,
     place: (&Topic, u32),
     mut range: std::ops::Range<u64>,
-    key: &str,
+    key: &Arc<Key>,
     deadline: Instant,
 ) -> Result<Option<(u64, i64)>, BrokerError> {
     let mut found = None;
@@ -213,7 +222,7 @@ async fn newest(
         if Instant::now() >= deadline {
             return Err(BrokerError::Deadline(Duration::ZERO));
         }
-        let (plain, _thread) =
+        let (plain, thread) =
             match scan::fetch(context, place, range.start, SEARCH_FETCH_BYTES).await {
                 Err(BrokerError::Throttled(_)) => {
                     tokio::time::sleep(limits::BURST_INTERVAL).await;
@@ -221,14 +230,51 @@ async fn newest(
                 }
                 fetched => fetched?,
             };
-        let last = plain
-            .records
-            .iter()
-            .rfind(|it| it.key.as_deref() == Some(key.as_bytes()) && it.offset.get() < range.end);
-        found = last.map(|it| (it.offset.get(), it.timestamp.as_millis())).or(found);
-        range.start = plain.next_offset.get();
+        let known = match &key.decoders {
+            Some(decoders) => decoders.load(context, &plain.records).await,
+            None => Known::default(),
+        };
+        let (key, end) = (Arc::clone(key), range.end);
+        let (last, next) = thread.run(move || key.examine(&plain, &known, end)).await;
+        if next <= range.start {
+            tokio::time::sleep(limits::BURST_INTERVAL).await;
+        }
+        found = last.or(found);
+        range.start = next;
     }
     Ok(found)
+}
+
+/// The key that a question names.
+struct Key {
+    search: Search,
+    /// Absent if keys are compared as they are stored.
+    decoders: Option<Decoders>,
+}
+
+impl Key {
+    fn new(text: &str, is_readable: bool) -> Result<Self, BrokerError> {
+        let form = if is_readable { Form::Readable } else { Form::Underlying };
+        let search = Search::new(Some(text.to_owned()), None, form)?;
+        Ok(Self { search, decoders: is_readable.then(Decoders::default) })
+    }
+
+    /// Returns the offset and time of the last match before `end`, and the next offset to examine.
+    /// Stops early when its time is up, or at a key whose schema is unavailable.
+    fn examine(&self, plain: &PlainRecords, known: &Known, end: u64) -> (Option<(u64, i64)>, u64) {
+        let (mut last, started) = (None, Instant::now());
+        for record in plain.records.iter().take_while(|it| it.offset.get() < end) {
+            let offset = record.offset.get();
+            let Some(is_match) = self.search.matches(record, known) else { return (last, offset) };
+            if is_match {
+                last = Some((offset, record.timestamp.as_millis()));
+            }
+            if self.decoders.is_some() && started.elapsed() >= limits::EXAMINE_TIME {
+                return (last, offset + 1);
+            }
+        }
+        (last, plain.next_offset.get())
+    }
 }
 
 fn missing(what: String, all: &Offsets) -> Finding {

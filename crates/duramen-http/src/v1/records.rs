@@ -3,7 +3,7 @@
 pub(super) mod format;
 mod reader;
 pub(super) mod scan;
-mod search;
+pub(super) mod search;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -16,7 +16,7 @@ use super::format::{Known, Part};
 use crate::limits;
 
 #[derive(Debug)]
-pub(super) struct Search {
+pub(in crate::v1) struct Search {
     key: Option<Bytes>,
     filter: Filter,
     pub(super) since: Option<Timestamp>,
@@ -26,7 +26,7 @@ pub(super) struct Search {
 }
 
 impl Search {
-    pub(super) fn new(
+    pub(in crate::v1) fn new(
         key: Option<String>,
         filter: Option<&str>,
         form: Form,
@@ -47,7 +47,7 @@ impl Search {
 
     /// A filter sees a value that has a schema in its decoded form. Returns `None` if the filter
     /// needs a value whose schema is unavailable.
-    pub(super) fn matches(&self, record: &PlainRecord, known: &Known) -> Option<bool> {
+    pub(in crate::v1) fn matches(&self, record: &PlainRecord, known: &Known) -> Option<bool> {
         if self.since > Some(record.timestamp)
             || self.until.is_some_and(|it| record.timestamp >= it)
         {
