@@ -71,3 +71,12 @@ def test_explain_finds_the_newest_record_with_a_decoded_key(api, name):
     assert api.get("/v1/explain", topic=name, group=name, key="pay-3")["reason"] == "not-stored"
     for key, offset in ("pay-3", 1), ("plain", 3):
         assert api.get("/v1/explain", topic=name, group=name, key=key, readable="true")["record"]["offset"] == offset
+
+
+def test_unknown_schemas_exchanges_and_queues_are_not_found(api, name):
+    register(api, name, "string")
+    assert api.get("/v1/exchanges/amq.match/bindings", search=name)["bindings"] == []
+    assert api.error("GET", "/v1/schema")[0] == 400
+    for path in f"schema?subject={name}-x", f"schema?subject={name}&version=2", "schema?id=1000000", f"exchanges/{name}/bindings":
+        assert api.error("GET", f"/v1/{path}") == (404, "INVALID_REQUEST")
+    assert api.error("GET", f"/v1/queues/{name}/bindings") == (404, "UNKNOWN_QUEUE")

@@ -21,7 +21,7 @@ TABLE = [
     ("GET /v1/connections", "describe cluster"),
     ("GET /v1/time?text=now", ""),
     ("GET /v1/exchanges", ""),
-    ("GET /v1/exchanges/{exchange}/bindings", "describe queue"),
+    ("GET /v1/exchanges/{exchange}/bindings", "describe queue", None, "INVALID_REQUEST"),
     ("GET /v1/schemas", ""),
     ("GET /v1/schema?subject=t-value", "describe topic", None, "INVALID_REQUEST"),
     ("GET /v1/transactions", ""),

@@ -41,6 +41,11 @@ impl ApiError {
         Self::new(ErrorCode::InvalidRequest, text.to_string())
     }
 
+    /// Reports a missing object of a kind that has no error code of its own.
+    pub(super) fn not_found(text: impl ToString) -> Self {
+        Self { status: 404, ..Self::invalid(text) }
+    }
+
     pub(super) fn no_memory() -> Self {
         Self::new(ErrorCode::Overloaded, "the memory for clients is in use: try again")
     }

@@ -7,9 +7,9 @@ use duramen_topology::{Binding, Destination, Exchange, names};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::Context;
 use super::list::{ListQuery, Page, searcher};
 use super::route::{Nothing, Reply};
+use super::{ApiError, Context};
 
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct ExchangeList {
@@ -78,16 +78,22 @@ pub(super) async fn of_exchange(
     query: ListQuery,
     _: Nothing,
 ) -> Reply<BindingList> {
-    bindings(&context, &query, &Destination::Exchange(context.path("exchange")?))
+    let end = Destination::Exchange(context.path("exchange")?);
+    context.session.authorize(Operation::Describe, Resource::Queue(&end.queue()))?;
+    if context.broker.exchanges().read(|it| it.exchange(end.name()).is_none())? {
+        return Err(ApiError::not_found("the exchange does not exist"));
+    }
+    bindings(&context, &query, &end)
 }
 
 pub(super) async fn of_queue(context: Context, query: ListQuery, _: Nothing) -> Reply<BindingList> {
-    bindings(&context, &query, &Destination::Queue(context.path("queue")?))
+    let name: String = context.path("queue")?;
+    context.broker.queues().find_queue(&context.session, &name).await?;
+    bindings(&context, &query, &Destination::Queue(name))
 }
 
-/// Returns the bindings from and to an end, if the caller may describe their other ends too.
+/// Returns the bindings from and to an authorized end, if the caller may describe their other ends too.
 fn bindings(context: &Context, query: &ListQuery, end: &Destination) -> Reply<BindingList> {
-    context.session.authorize(Operation::Describe, Resource::Queue(&end.queue()))?;
     let mut all: Vec<Arc<Binding>> = context.broker.exchanges().read(|topology| {
         let source =
             topology.exchange(end.name()).filter(|_| matches!(end, Destination::Exchange(_)));

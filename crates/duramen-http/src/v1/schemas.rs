@@ -1,7 +1,7 @@
 //! Shows the subjects of the schema registry and their versions.
 
 use duramen_broker::{SchemaError, SchemaReader};
-use duramen_schema::{Registered, SchemaId, Shown, Version};
+use duramen_schema::{Registered, RegistryError, SchemaId, Shown, Version};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -75,9 +75,9 @@ pub(super) async fn get(context: Context, query: SchemaQuery, _: Nothing) -> Rep
             Some(reader.version(subject, Version(version), Shown::All)?)
         }
         (None, None, Some(id)) => reader.uses(SchemaId(id))?.min_by_key(|it| it.is_deleted),
-        _ => None,
+        _ => return Err(ApiError::invalid("name either a subject or an id")),
     };
-    let found = found.ok_or_else(|| ApiError::invalid("name either a subject or an id"))?;
+    let found = found.ok_or_else(|| ApiError::not_found(RegistryError::UnknownSchema))?;
     let references = found.schema.references.iter().cloned();
     Ok(SchemaJson {
         row: row(&reader, &found)?,
@@ -109,6 +109,11 @@ fn row(reader: &SchemaReader<'_>, found: &Registered) -> Reply<SchemaRow> {
 impl From<SchemaError> for ApiError {
     fn from(error: SchemaError) -> Self {
         match error {
+            SchemaError::Registry(
+                error @ (RegistryError::UnknownSubject
+                | RegistryError::UnknownVersion(_)
+                | RegistryError::UnknownSchema),
+            ) => Self::not_found(error),
             SchemaError::Registry(error) => Self::invalid(error),
             SchemaError::Broker(error) => error.into(),
         }
