@@ -80,3 +80,10 @@ def test_unknown_schemas_exchanges_and_queues_are_not_found(api, name):
     for path in f"schema?subject={name}-x", f"schema?subject={name}&version=2", "schema?id=1000000", f"exchanges/{name}/bindings":
         assert api.error("GET", f"/v1/{path}") == (404, "INVALID_REQUEST")
     assert api.error("GET", f"/v1/queues/{name}/bindings") == (404, "UNKNOWN_QUEUE")
+
+
+def test_version_of_a_schema_is_a_number_or_latest(api, name):
+    register(api, name, "int")
+    register(api, name, "long")
+    assert api.error("GET", "/v1/schema", subject=name, version="newest")[0] == 400
+    assert [api.get("/v1/schema", subject=name, version=it)["version"] for it in (1, "latest")] == [1, 2]

@@ -31,8 +31,8 @@ struct SchemaRow {
 #[serde(deny_unknown_fields)]
 pub(super) struct SchemaQuery {
     subject: Option<String>,
-    /// By default, the latest one.
-    version: Option<u32>,
+    /// A number, or `latest`, which is the default.
+    version: Option<String>,
     /// Instead of a subject: selects a version that has this schema.
     id: Option<u32>,
 }
@@ -67,11 +67,14 @@ pub(super) async fn list(context: Context, query: ListQuery, _: Nothing) -> Repl
 
 pub(super) async fn get(context: Context, query: SchemaQuery, _: Nothing) -> Reply<SchemaJson> {
     let reader = context.broker.schemas().reader(&context.session).await?;
-    let found = match (&query.subject, query.version, query.id) {
-        (Some(subject), None, None) => {
+    let found = match (&query.subject, query.version.as_deref(), query.id) {
+        (Some(subject), None | Some("latest"), None) => {
             Some(reader.version(subject, Version::LATEST, Shown::Live)?)
         }
         (Some(subject), Some(version), None) => {
+            let version = version
+                .parse::<u32>()
+                .map_err(|_| ApiError::invalid("version must be a number or latest"))?;
             Some(reader.version(subject, Version(version), Shown::All)?)
         }
         (None, None, Some(id)) => reader.uses(SchemaId(id))?.min_by_key(|it| it.is_deleted),
