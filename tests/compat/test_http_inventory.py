@@ -5,9 +5,11 @@ import json
 from datetime import UTC, datetime
 from decimal import Decimal
 
+import confluent_kafka
 import pika
 import pytest
 from http_api import Api
+from secured import PATIENCE
 
 
 @pytest.fixture
@@ -87,3 +89,25 @@ def test_version_of_a_schema_is_a_number_or_latest(api, name):
     register(api, name, "long")
     assert api.error("GET", "/v1/schema", subject=name, version="newest")[0] == 400
     assert [api.get("/v1/schema", subject=name, version=it)["version"] for it in (1, "latest")] == [1, 2]
+
+
+def test_exchanges_are_sorted_and_bindings_reject_sort(api, channel, name):
+    for suffix in "ab":
+        channel.exchange_declare(name + suffix)
+    channel.exchange_bind(name + "a", name + "b")
+    assert [it["bindings"] for it in api.get("/v1/exchanges", search=name, sort="-bindings", limit=1)["exchanges"]] == [1]
+    assert api.error("GET", f"/v1/exchanges/{name}b/bindings", sort="routing_key")[0] == 400
+
+
+def test_transactions_are_sorted(api, cluster, name, request):
+    timeouts = [200_000, 300_000]
+    for timeout in timeouts:
+        settings = {"bootstrap.servers": cluster.nodes[1]["kafka"], "transactional.id": f"{name}-{timeout}", "transaction.timeout.ms": timeout}
+        producer = confluent_kafka.Producer(settings)
+        producer.init_transactions(PATIENCE)
+        producer.begin_transaction()
+        request.addfinalizer(lambda producer=producer: producer.abort_transaction(PATIENCE))
+        producer.produce(name, b"open")
+        assert producer.flush(PATIENCE) == 0
+    for sort, expected in ("timeout_ms", timeouts), ("-timeout_ms", timeouts[::-1]):
+        assert [it["timeout_ms"] for it in api.get("/v1/transactions", search=name, sort=sort)["transactions"]] == expected

@@ -69,8 +69,9 @@ pub(super) async fn list(context: Context, query: ListQuery, _: Nothing) -> Repl
         (is_match(names::local(name)) || is_match(&names::host(name)))
             && is_visible(&context, &names::exchange_queue(name))
     });
-    let (listed, page) = query.by_position(all)?;
-    Ok(ExchangeList { exchanges: listed.iter().map(|it| row(it)).collect(), virtual_hosts, page })
+    let (listed, page) = query.ordered_candidates(all)?;
+    let (exchanges, page) = query.sorted(listed.iter().map(|it| row(it)).collect(), page)?;
+    Ok(ExchangeList { exchanges, virtual_hosts, page })
 }
 
 pub(super) async fn of_exchange(
@@ -94,6 +95,7 @@ pub(super) async fn of_queue(context: Context, query: ListQuery, _: Nothing) -> 
 
 /// Returns the bindings from and to an authorized end, if the caller may describe their other ends too.
 fn bindings(context: &Context, query: &ListQuery, end: &Destination) -> Reply<BindingList> {
+    query.reject_sort()?;
     let mut all: Vec<Arc<Binding>> = context.broker.exchanges().read(|topology| {
         let source =
             topology.exchange(end.name()).filter(|_| matches!(end, Destination::Exchange(_)));

@@ -18,7 +18,8 @@ pub(super) struct ListQuery {
     after: Option<String>,
     /// A part of the name, in any case.
     pub(super) search: Option<String>,
-    /// For topics, groups, queues and connections: a field with a number, or `-FIELD` for the largest first.
+    /// For topics, groups, queues, exchanges, transactions and connections: a field with a number,
+    /// or `-FIELD` for the largest first.
     sort: Option<String>,
 }
 
@@ -33,10 +34,15 @@ pub(super) struct Page {
 
 impl ListQuery {
     pub(super) fn page<T>(&self, rows: Vec<T>, name: fn(&T) -> &str) -> Reply<(Vec<T>, Page)> {
+        self.reject_sort()?;
+        self.candidates(rows, name)
+    }
+
+    pub(super) fn reject_sort(&self) -> Reply<()> {
         if self.sort.is_some() {
             return Err(ApiError::invalid("this list is always sorted by name"));
         }
-        self.candidates(rows, name)
+        Ok(())
     }
 
     /// Returns the rows whose figures [`Self::sorted`] needs.
@@ -49,16 +55,15 @@ impl ListQuery {
         rows.retain(|row| is_match(name(row)));
         rows.sort_by(|a, b| name(a).cmp(name(b)));
         if self.sort.is_some() {
-            let (total, most) = (rows.len(), limits::SORTED_ROWS);
-            if total > most {
-                return Err(ApiError::invalid(format_args!(
-                    "at most {most} rows can be sorted; search first"
-                )));
-            }
-            return Ok((rows, Page { total, next: None }));
+            return all_for_sorting(rows);
         }
         let first = rows.partition_point(|row| Some(name(row)) <= self.after.as_deref());
         page(rows, first, self.limit, |_, row| name(row).to_owned())
+    }
+
+    /// Like [`Self::candidates`], for rows that are already selected and ordered.
+    pub(super) fn ordered_candidates<T>(&self, rows: Vec<T>) -> Reply<(Vec<T>, Page)> {
+        if self.sort.is_some() { all_for_sorting(rows) } else { self.by_position(rows) }
     }
 
     /// Returns the page of the completed candidates.
@@ -103,6 +108,16 @@ impl ListQuery {
             .map_err(|_| ApiError::invalid("after must be the next of a page in the same order"))?;
         page(rows, first, self.limit, |index, _| (index + 1).to_string())
     }
+}
+
+fn all_for_sorting<T>(rows: Vec<T>) -> Reply<(Vec<T>, Page)> {
+    let (total, most) = (rows.len(), limits::SORTED_ROWS);
+    if total > most {
+        return Err(ApiError::invalid(format_args!(
+            "at most {most} rows can be sorted; search first"
+        )));
+    }
+    Ok((rows, Page { total, next: None }))
 }
 
 pub(super) fn searcher(search: Option<&str>) -> impl Fn(&str) -> bool + use<> {

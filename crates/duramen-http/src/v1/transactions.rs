@@ -39,8 +39,7 @@ pub(super) async fn list(context: Context, query: ListQuery, _: Nothing) -> Repl
     let mut all = context.broker.transactions().list_transactions(&context.session).await?;
     let is_match = searcher(query.search.as_deref());
     all.retain(|it| is_match(it.transaction.id.as_str()));
-    let (listed, page) = query.by_position(all)?;
-    let rows = listed.into_iter().map(|it| TransactionRow {
+    let rows = all.into_iter().map(|it| TransactionRow {
         transactional_id: it.transaction.id.to_string(),
         number: it.transaction.number,
         state: it.state(),
@@ -48,7 +47,8 @@ pub(super) async fn list(context: Context, query: ListQuery, _: Nothing) -> Repl
         timeout_ms: it.timeout_ms,
         partitions: it.participants,
     });
-    Ok(TransactionList { transactions: rows.collect(), page })
+    let (transactions, page) = query.in_order(rows.collect())?;
+    Ok(TransactionList { transactions, page })
 }
 
 pub(super) async fn abort(context: Context, _: Nothing, body: Abort) -> Reply<Abort> {
