@@ -32,10 +32,7 @@ impl Queues {
                 let step = next_step(local).await;
                 let reports =
                     in_parallel(reported(local).into_iter().map(|it| self.report(local, it))).await;
-                // At the limit, the sums would lack partitions.
-                if reports.len() < limits::QUEUE_METRICS_MAX {
-                    self.history.record(step, reports.into_iter().flatten());
-                }
+                self.history.record(step, reports);
             }
         };
         tokio::join!(starting, reporting);

@@ -11,6 +11,7 @@ use super::Queues;
 use crate::access::authorize::{Operation, Resource};
 use crate::access::session::Session;
 use crate::error::BrokerError;
+use crate::limits::QUEUE_METRICS_MAX;
 use crate::series::{STEP_MS, Samples, Table, float};
 
 /// The name of a queue, one of its ledgers, and the counts of that.
@@ -28,13 +29,18 @@ struct State {
 }
 
 impl History {
-    pub(super) fn record(&self, step: u64, reports: impl Iterator<Item = Report>) {
+    /// Records a step. `reports` has `None` for each ledger that did not answer.
+    pub(super) fn record(&self, step: u64, reports: Vec<Option<Report>>) {
+        // At the limit, the sums would lack partitions.
+        if reports.len() >= QUEUE_METRICS_MAX {
+            return;
+        }
         let state = &mut *lock(&self.0);
         let steps = step.saturating_sub(std::mem::replace(&mut state.step, step)).max(1);
         let seconds = float(steps) * float(STEP_MS) / 1e3;
         let earlier = std::mem::take(&mut state.totals);
         let mut queues = BTreeMap::<_, [f32; 4]>::new();
-        for (queue, ledger, it) in reports {
+        for (queue, ledger, it) in reports.into_iter().flatten() {
             let open = [it.ready, it.leased, it.waiting, it.parked]
                 .into_iter()
                 .fold(it.backlog, u64::saturating_add);
@@ -66,5 +72,28 @@ impl Queues {
     pub fn queue_history(&self, session: &Session, name: &str) -> Result<Samples<4>, BrokerError> {
         self.gate.admit(session, Operation::Describe, Resource::Queue(name))?;
         Ok(lock(&self.history.0).table.samples(&name.to_owned()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use duramen_types::{PartitionId, TopicId};
+
+    use super::*;
+
+    #[test]
+    fn charts_have_a_gap_while_a_node_has_too_many_ledgers() {
+        let report = |ledger: u64| {
+            let id = TopicPartition { topic: TopicId::NIL, partition: PartitionId::ZERO };
+            let summary = Summary { ready: 1, ..Summary::default() };
+            Some(("jobs".to_owned(), (id, LedgerId::new(ledger)), summary))
+        };
+        let (history, most) = (History::default(), QUEUE_METRICS_MAX as u64);
+        for (step, ledgers) in [(1, most - 1), (2, most), (3, 1)] {
+            history.record(step, (0..ledgers).map(report).collect());
+        }
+        let samples = lock(&history.0).table.samples(&"jobs".to_owned());
+        let open: Vec<_> = samples.iter().map(|it| (it.0, it.1[0])).collect();
+        assert_eq!(open, [(1, float(most - 1)), (3, 1.0)]);
     }
 }
