@@ -1,0 +1,30 @@
+"""Checks when alerts fire. test_compose.py checks that a node has their series."""
+
+import pytest
+import yaml
+from shell import DEPLOY, run
+
+
+@pytest.mark.parametrize(
+    "case",
+    [
+        ("DuramenPartitionsUnderReplicated", "partitions_under_replicated", 0, 10),
+        ("DuramenPeersDown", "peers_down", 0, 5),
+        ("DuramenManyConnections", "connections", 80, 5),
+        ("DuramenMemoryAlmostFull", "memory_bytes", 90, 5),
+    ],
+    ids=lambda case: case[0],
+)
+def test_alert_fires_above_its_threshold_after_its_delay(tmp_path, case):
+    alert, metric, threshold, minutes = case
+    series = [
+        {"series": f'duramen_{name}{{instance="{node}"}}', "values": f"{value}+0x20"}
+        for node, measured in [("good", threshold), ("bad", threshold + 1)]
+        for name, value in [(metric, measured), ("connections_max", 100), ("memory_limit_bytes", 100)]
+    ]
+    firing = 'count by (alertname, instance) (ALERTS{alertstate="firing"})'
+    expected = {minutes - 1: [], minutes: [{"labels": f'{{alertname="{alert}",instance="bad"}}', "value": 1}]}
+    checks = [{"expr": firing, "eval_time": f"{at}m", "exp_samples": samples} for at, samples in expected.items()]
+    tests = [{"interval": "1m", "input_series": series, "promql_expr_test": checks}]
+    (tmp_path / "test.yml").write_text(yaml.dump({"rule_files": [str(DEPLOY / "monitoring/alerts.yml")], "tests": tests}))
+    run("promtool test rules test.yml", cwd=tmp_path)
