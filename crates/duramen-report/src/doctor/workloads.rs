@@ -37,3 +37,19 @@ impl Workloads {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn transaction_is_reported_after_a_minute() {
+        let transactions = Some(vec![("young".to_owned(), 60_000), ("old".to_owned(), 60_001)]);
+        let mut findings = Findings::default();
+        Workloads { transactions, dead_letters: Vec::new(), has_all_queues: true }
+            .check(&mut findings);
+        let lines: Vec<_> = findings.0.values().flatten().map(|it| it.1.as_str()).collect();
+        assert_eq!(lines, ["old: open for 60 s"]);
+        assert!(findings.needs_attention());
+    }
+}
