@@ -9,6 +9,7 @@
 mod beside;
 mod call;
 mod chunks;
+mod encoded;
 mod messages;
 mod metered;
 mod outgoing;
@@ -18,6 +19,7 @@ mod tests;
 
 pub use beside::{Beside, Direct};
 pub use call::{call, respond};
+pub use encoded::Encoded;
 pub use messages::Messages;
 pub use metered::Metered;
 pub use outgoing::{Charged, Outgoing, Parcel};

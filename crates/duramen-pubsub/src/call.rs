@@ -6,7 +6,7 @@ use std::time::Duration;
 use duramen_broker::{Broker, BrokerError, QueueEdit, SelfMetered};
 use duramen_env::Env;
 use duramen_metadata::{State, TopicEdit};
-use duramen_net::grpc::Messages;
+use duramen_net::grpc::{Encoded, Messages};
 use duramen_net::{Account, Charge, Remote};
 use duramen_types::FeatureLevel;
 use http::header::{AUTHORIZATION, USER_AGENT};
@@ -15,7 +15,7 @@ use prost::Message;
 use tokio::sync::watch;
 use tonic::body::Body;
 
-use crate::decode::{Encoded, Shape};
+use crate::decode::Shape;
 use crate::error::CallError;
 use crate::inflate::inflate;
 use crate::labels::{self, Changes};

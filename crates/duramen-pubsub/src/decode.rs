@@ -1,8 +1,8 @@
 //! Decodes requests in limited memory. An empty message or attribute has two bytes on the wire and
 //! about a hundred in memory, so the fields are counted and charged before they are decoded.
 
-use bytes::{Buf, BufMut, Bytes};
 use duramen_broker::BrokerError;
+use duramen_net::grpc::Encoded;
 use duramen_net::limits::MEMORY_PER_BYTE;
 use duramen_net::{Account, Charge};
 use prost::encoding::{self, DecodeContext, WireType};
@@ -10,39 +10,6 @@ use prost::{DecodeError, Message};
 
 use crate::error::CallError;
 use crate::limits;
-
-/// A message that is not decoded yet.
-#[derive(Debug, Default)]
-pub(crate) struct Encoded(pub(crate) Bytes);
-
-impl Message for Encoded {
-    fn merge(&mut self, mut buf: impl Buf) -> Result<(), DecodeError> {
-        self.0 = buf.copy_to_bytes(buf.remaining());
-        Ok(())
-    }
-
-    fn merge_field(
-        &mut self,
-        number: u32,
-        wire_type: WireType,
-        buf: &mut impl Buf,
-        context: DecodeContext,
-    ) -> Result<(), DecodeError> {
-        encoding::skip_field(wire_type, number, buf, context)
-    }
-
-    fn encode_raw(&self, buf: &mut impl BufMut) {
-        buf.put_slice(&self.0);
-    }
-
-    fn encoded_len(&self) -> usize {
-        self.0.len()
-    }
-
-    fn clear(&mut self) {
-        self.0.clear();
-    }
-}
 
 /// The limits of a kind of request.
 #[derive(Clone, Copy, Debug)]

@@ -8,7 +8,7 @@ use std::time::Duration;
 use duramen_broker::{BrokerError, Receipt, Received};
 use duramen_metadata::Queue;
 use duramen_net::Charge;
-use duramen_net::grpc::{Charged, Messages};
+use duramen_net::grpc::{Charged, Encoded, Messages};
 use duramen_queue::{DeliveryId, Outcome, Settled};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
@@ -21,7 +21,7 @@ use tonic::body::Body;
 
 use crate::acknowledge::{self, Verdict};
 use crate::call::Call;
-use crate::decode::{Encoded, Shape};
+use crate::decode::Shape;
 use crate::error::CallError;
 use crate::format::AckId;
 use crate::labels::EXACTLY_ONCE;

@@ -63,7 +63,8 @@ impl<T: Message + Default> Messages<T> {
     }
 
     /// Reads the messages of a server.
-    pub(super) fn of_response(body: Body, status: StatusCode, bytes_max: usize) -> Self {
+    #[must_use]
+    pub fn of_response(body: Body, status: StatusCode, bytes_max: usize) -> Self {
         Self::new(body, Side::Response(status), bytes_max)
     }
 
