@@ -25,12 +25,13 @@ use crate::forward::send::await_applied;
 pub struct Housekeeping {
     gate: Arc<Gate>,
     relay: OnceLock<Arc<dyn Relay>>,
+    grpc: OnceLock<Weak<dyn Relay>>,
     amqp: OnceLock<Weak<dyn AmqpListener>>,
 }
 
 impl Housekeeping {
     pub(crate) const fn new(gate: Arc<Gate>) -> Self {
-        Self { gate, relay: OnceLock::new(), amqp: OnceLock::new() }
+        Self { gate, relay: OnceLock::new(), grpc: OnceLock::new(), amqp: OnceLock::new() }
     }
 
     /// Returns the id of this node.

@@ -112,9 +112,51 @@ const fn status_code(code: ErrorCode) -> Code {
 
 /// Returns the status of a failed unary call, with the typed error in its trailer.
 pub(crate) fn status(error: &BrokerError) -> Status {
-    let mut wire = to_wire(error);
+    worded(error, to_wire(error))
+}
+
+/// Like [`status`], for a call of a group.
+pub(crate) fn group_status(error: &BrokerError) -> Status {
+    worded(error, of_group(error))
+}
+
+fn worded(error: &BrokerError, mut wire: v1::Error) -> Status {
     wire.message.truncate(wire.message.floor_char_boundary(limits::STATUS_MESSAGE_BYTES));
-    let (code, details) = (status_code(wire.code()), details(error, &wire));
+    with_details(&wire, details(error, &wire))
+}
+
+/// Returns the status for an error that this node or another one has put into a response.
+pub(crate) fn status_of(mut wire: v1::Error) -> Status {
+    wire.message.truncate(wire.message.floor_char_boundary(limits::STATUS_MESSAGE_BYTES));
+    with_details(&wire, reason(&wire))
+}
+
+/// Returns the error in the trailer of a status.
+pub(crate) fn of_status(status: &Status) -> Option<v1::Error> {
+    v1::Error::decode(status.metadata().get_bin(v1::ERROR_TRAILER)?.to_bytes().ok()?).ok()
+}
+
+/// Rewords an error about the shard of a group, which clients do not know as a partition.
+pub(crate) fn of_group(error: &BrokerError) -> v1::Error {
+    let message = match error {
+        BrokerError::NotLeader { leader: Some(node), .. } => {
+            format!("node {} is the coordinator of the group", node.id)
+        }
+        BrokerError::NotLeader { .. } | BrokerError::NoLeader => {
+            "the group currently has no coordinator".to_owned()
+        }
+        _ => return to_wire(error),
+    };
+    v1::Error { message, ..to_wire(error) }
+}
+
+fn reason(wire: &v1::Error) -> ErrorDetails {
+    let name = wire.code().as_str_name().trim_start_matches("ERROR_CODE_");
+    ErrorDetails::with_error_info(name, ERROR_DOMAIN, [])
+}
+
+fn with_details(wire: &v1::Error, details: ErrorDetails) -> Status {
+    let code = status_code(wire.code());
     let mut status = Status::with_error_details(code, wire.message.clone(), details);
     let value = MetadataValue::from_bytes(&wire.encode_to_vec());
     status.metadata_mut().insert_bin(v1::ERROR_TRAILER, value);
@@ -123,8 +165,7 @@ pub(crate) fn status(error: &BrokerError) -> Status {
 
 /// Returns the standard details of `google.rpc.Status`.
 fn details(error: &BrokerError, wire: &v1::Error) -> ErrorDetails {
-    let reason = wire.code().as_str_name().trim_start_matches("ERROR_CODE_");
-    let mut details = ErrorDetails::with_error_info(reason, ERROR_DOMAIN, []);
+    let mut details = reason(wire);
     match error {
         BrokerError::InvalidRequest { field, .. } => {
             details.add_bad_request_violation(*field, &wire.message);

@@ -132,6 +132,7 @@ pub(crate) async fn stream(
     session: SelfMetered,
     mut requests: MessageStream<v1::FetchStreamRequest>,
     account: Account,
+    is_routed: bool,
 ) -> Result<impl Stream<Item = Result<ChargedFetch, Status>> + Send + use<>, Status> {
     let first = requests.try_next().await?;
     let Some(v1::FetchStreamRequest { start: Some(start), credit_bytes }) = first else {
@@ -141,7 +142,7 @@ pub(crate) async fn stream(
         )));
     };
     let (out, answers) = mpsc::channel(limits::FETCH_ANSWERS_WAITING);
-    let fetching = Fetching { start, credit: credit_bytes, account, out };
+    let fetching = Fetching { start, credit: credit_bytes, account, is_routed, out };
     let serving = Side::of_call().scope(fetching.serve(broker, session, requests));
     let task = env.tasks.request("fetch-stream", serving);
     Ok(owned(answers, task))
@@ -151,6 +152,7 @@ struct Fetching {
     start: v1::FetchRequest,
     credit: u64,
     account: Account,
+    is_routed: bool,
     out: mpsc::Sender<Result<ChargedFetch, Status>>,
 }
 
@@ -178,14 +180,16 @@ impl Fetching {
         let name = partition_name(&self.start)?;
         // Only the leader knows the current offset of any other position.
         let rack = if matches!(position, Position::Offset(_)) { &*self.start.rack } else { "" };
-        let mut reader = broker.log().reader_in_rack(session, &name, rack).await?;
-        if let Some(node) = reader.nearer_node() {
+        let mut reader = match broker.log().reader_in_rack(session, &name, rack).await {
+            Err(error) if self.is_routed && is_elsewhere(&error) => None,
+            opened => Some(opened?),
+        };
+        if let Some(node) = reader.as_ref().and_then(Reader::nearer_node) {
             drop(self.out.send(Ok(referral(self.start.partition, error::node(node)))).await);
             return Ok(());
         }
         // Plain records have no checksum.
-        reader.set_verified_by_client(self.start.format() != v1::FetchFormat::Records);
-        let mut offset = reader.locate(position).await?.offset;
+        let mut offset = self.locate(broker, session, (&name, position), reader.as_mut()).await?;
         let mut last_sent = None;
         let mut open = true;
         let stopping = broker.stopping();
@@ -204,7 +208,13 @@ impl Fetching {
             let wanted = wanted(&self.start, self.credit);
             let fetched = {
                 let wanted = (offset, wanted, &self.account);
-                let fetching = fetch_next(broker, session, (&name, rack), &mut reader, wanted);
+                let fetching = fetch_routed(
+                    broker,
+                    session,
+                    (&name, rack),
+                    (&mut reader, self.is_routed),
+                    wanted,
+                );
                 tokio::pin!(fetching);
                 // Additional credit must not restart the pending read.
                 loop {
@@ -224,22 +234,8 @@ impl Fetching {
                 continue;
             }
             last_sent = seen;
-            let mut rest = Some(fetched);
-            while let Some(fetched) = rest {
-                let (part, more) = fetched.cut(asked(&self.start))?;
-                let bytes: usize = part.batches.iter().map(Bytes::len).sum();
-                let (partition, format) = (self.start.partition, self.start.format());
-                // Plain records are charged separately, so the rest of the batches is read again.
-                let more = more.filter(|_| format != v1::FetchFormat::Records);
-                let answer = answer(broker, (partition, format), part, &self.account).await?;
-                let Some(answer) = answer else { break };
-                pace(broker, session, &answer).await;
-                self.credit = self.credit.saturating_sub(bytes as u64);
-                offset = Offset::new(answer.message.next_offset);
-                if self.out.send(Ok(answer)).await.is_err() {
-                    return Ok(());
-                }
-                rest = more;
+            if !self.send(broker, session, fetched, &mut offset).await? {
+                return Ok(());
             }
         }
     }
@@ -308,4 +304,70 @@ async fn fetch_next(
             fetched
         }
     }
+}
+
+impl Fetching {
+    /// Sends records and advances the offset. Returns `false` if the client has left.
+    async fn send(
+        &mut self,
+        broker: &Broker,
+        session: &SelfMetered,
+        fetched: Fetched,
+        offset: &mut Offset,
+    ) -> Result<bool, BrokerError> {
+        let mut rest = Some(fetched);
+        while let Some(fetched) = rest {
+            let (part, more) = fetched.cut(asked(&self.start))?;
+            let bytes: usize = part.batches.iter().map(Bytes::len).sum();
+            let (partition, format) = (self.start.partition, self.start.format());
+            // Plain records are charged separately, so the rest of the batches is read again.
+            let more = more.filter(|_| format != v1::FetchFormat::Records);
+            let answer = answer(broker, (partition, format), part, &self.account).await?;
+            let Some(answer) = answer else { break };
+            pace(broker, session, &answer).await;
+            self.credit = self.credit.saturating_sub(bytes as u64);
+            *offset = Offset::new(answer.message.next_offset);
+            if self.out.send(Ok(answer)).await.is_err() {
+                return Ok(false);
+            }
+            rest = more;
+        }
+        Ok(true)
+    }
+
+    /// Prepares the reader, if this node has one, and returns the first offset.
+    async fn locate(
+        &self,
+        broker: &Broker,
+        session: &SelfMetered,
+        start: (&PartitionName, Position),
+        reader: Option<&mut Reader>,
+    ) -> Result<Offset, BrokerError> {
+        let Some(reader) = reader else {
+            return Ok(broker.log().locate_anywhere(session, start, Duration::ZERO).await?.0);
+        };
+        reader.set_verified_by_client(self.start.format() != v1::FetchFormat::Records);
+        Ok(reader.locate(start.1).await?.offset)
+    }
+}
+
+const fn is_elsewhere(error: &BrokerError) -> bool {
+    matches!(error, BrokerError::NotLeader { .. } | BrokerError::NoLeader)
+}
+
+/// Like [`fetch_next`]. A routed stream drops its reader when another node leads, and asks that node.
+async fn fetch_routed(
+    broker: &Broker,
+    session: &SelfMetered,
+    place: (&PartitionName, &str),
+    (reader, is_routed): (&mut Option<Reader>, bool),
+    (offset, wanted, account): (Offset, FetchLimits, &Account),
+) -> Result<Fetched, BrokerError> {
+    if let Some(open) = reader {
+        match fetch_next(broker, session, place, open, (offset, wanted, account)).await {
+            Err(error) if is_routed && is_elsewhere(&error) => *reader = None,
+            fetched => return fetched,
+        }
+    }
+    broker.log().fetch_anywhere(session, (place.0, Position::Offset(offset)), wanted, account).await
 }

@@ -10,6 +10,7 @@ use duramen_proto::v1;
 use duramen_types::{ClusterId, FeatureLevel, MetadataIndex, NodeId, ReplicaId, Timestamp};
 use prost::Message;
 
+use crate::anywhere::format;
 use crate::service::{fetch_limits, partition_name};
 use crate::{group, translate};
 
@@ -63,6 +64,18 @@ const REQUESTS: &[Request] = &[
     Request {
         run: plain::<v1::CommitWithOutputsRequest>,
         seed: || vec![10, 1, b'g', 26, 2, 32, 7, 34, 3, 10, 1, b't'],
+    },
+    Request { run: plain::<v1::PublishRequest>, seed: || vec![10, 1, b't', 18, 3, 10, 1, b'k'] },
+    Request { run: plain::<v1::ConsumeRequest>, seed: || vec![10, 3, 10, 1, b'g'] },
+    Request {
+        run: |bytes| verdict(format::decode::<format::Question>(bytes).is_ok()),
+        seed: || vec![1, b'c', 1, 0, 1, b'/', 1, b'm'],
+    },
+    Request {
+        run: |bytes| {
+            verdict(format::decode::<Result<format::Reply, format::Failure>>(bytes).is_ok())
+        },
+        seed: || vec![1, 10, 1, b'n', 0, 0],
     },
 ];
 

@@ -18,14 +18,15 @@ use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::service::{AxumBody, AxumRouter, Routes};
 
+use crate::anywhere::Anywhere;
 use crate::error::status;
 use crate::limits;
 
 const CLIENT_ID: &str = "duramen-client-id";
 
 /// Puts the layer in front of the routes.
-pub(crate) fn protect(routes: Routes, broker: &Arc<Broker>) -> Routes {
-    let gate = Gate { routes: routes.prepare(), broker: Arc::clone(broker) };
+pub(crate) fn protect(calls: Arc<Anywhere>, broker: &Arc<Broker>) -> Routes {
+    let gate = Gate { calls, broker: Arc::clone(broker) };
     AxumRouter::new().fallback_service(gate).into()
 }
 
@@ -57,6 +58,7 @@ impl Kind {
             "/grpc.health.v1.Health/Check" | "/grpc.health.v1.Health/Watch" => Self::Open,
             "/duramen.v1.LogService/Fetch"
             | "/duramen.v1.LogService/FetchStream"
+            | "/duramen.v1.ConsumerService/Consume"
             | "/duramen.v1.QueueService/Receive"
             | "/duramen.v1.QueueService/Peek" => Self::Reading,
             "/duramen.v1.GroupService/FindCoordinator"
@@ -70,7 +72,7 @@ impl Kind {
 
 #[derive(Clone)]
 struct Gate {
-    routes: Routes,
+    calls: Arc<Anywhere>,
     broker: Arc<Broker>,
 }
 
@@ -95,7 +97,7 @@ impl Gate {
     }
 
     async fn serve(
-        mut self,
+        self,
         request: Request<AxumBody>,
         kind: Kind,
     ) -> Result<Response<Body>, BrokerError> {
@@ -104,7 +106,7 @@ impl Gate {
         head.extensions.insert(session.clone());
         // A stream continues to guard its session in its own task, because a response is not polled
         // while the client does not read.
-        let mut call = pin!(self.routes.call(Request::from_parts(head, body)));
+        let mut call = pin!(self.calls.call(Request::from_parts(head, body)));
         let Ok(response) = match session.until_ended(&mut call).await {
             // The call may have had an effect, so it must not look refused.
             Err(_) if kind != Kind::Reading => {
@@ -129,12 +131,12 @@ impl Service<Request<AxumBody>> for Gate {
     fn call(&mut self, mut request: Request<AxumBody>) -> Self::Future {
         let kind = Kind::of(request.uri().path());
         if kind == Kind::Open {
-            return Box::pin(self.routes.call(request));
+            return self.calls.call(request);
         }
         if self.broker.gate().security_mode() == Mode::Off {
             let session = self.broker.gate().anonymous(Ipv4Addr::UNSPECIFIED.into());
             request.extensions_mut().insert(session.self_metered());
-            return Box::pin(self.routes.call(request));
+            return self.calls.call(request);
         }
         let gate = self.clone();
         Box::pin(async move {

@@ -1,6 +1,6 @@
 //! The service for consumer groups.
 
-mod member;
+pub(crate) mod member;
 mod outputs;
 pub(crate) mod translate;
 
@@ -21,11 +21,11 @@ use tonic::body::Body;
 use tonic::{Request, Response, Status, Streaming};
 
 use self::translate::{group_name, member_id, partition_from_wire};
-use crate::error::{node, status};
+use crate::error::{group_status, node, status};
 use crate::gate::{session_of, split};
-use crate::limits;
 use crate::queue::read;
 use crate::service::{one, served_directly};
+use crate::{anywhere, limits};
 
 /// The group service of a node.
 pub(crate) struct GroupApi {
@@ -70,12 +70,13 @@ impl GroupApi {
         Box::pin(async move {
             let session = session_of(request.extensions());
             let account = Account::of(&request);
+            let is_routed = anywhere::is_routed(&api.broker, request.headers());
             let requests =
                 Messages::of_request(request.into_body(), limits::SMALL_REQUEST_BYTES_MAX);
-            let requests = requests.charged_to(&account, MEMORY_PER_BYTE);
-            let (env, broker) = (&api.env, Arc::clone(&api.broker));
+            let requests = Box::pin(requests.charged_to(&account, MEMORY_PER_BYTE));
+            let open = if is_routed { anywhere::member::stream } else { member::stream };
             let answers =
-                member::stream(env, broker, (*session).clone(), requests, account.clone());
+                open(&api.env, Arc::clone(&api.broker), session.into(), requests, account.clone());
             let answers = answers.map(move |answer| Charged::to(&account, answer?));
             respond(Ok(Box::pin(answers)))
         })
@@ -165,7 +166,7 @@ impl GroupApi {
 }
 
 fn answered<T>(answer: Result<T, BrokerError>) -> Result<Response<T>, Status> {
-    answer.map(Response::new).map_err(|error| status(&error))
+    answer.map(Response::new).map_err(|error| group_status(&error))
 }
 
 #[async_trait]

@@ -17,11 +17,13 @@ use crate::{fetch, limits, produce, translate};
 pub(crate) struct BrokerHandler {
     env: Env,
     broker: Arc<Broker>,
+    /// Whether streams are passed on to leaders.
+    is_routed: bool,
 }
 
 impl BrokerHandler {
-    pub(crate) fn new(env: &Env, broker: &Arc<Broker>) -> Self {
-        Self { env: env.clone(), broker: Arc::clone(broker) }
+    pub(crate) fn new(env: &Env, broker: &Arc<Broker>, is_routed: bool) -> Self {
+        Self { env: env.clone(), broker: Arc::clone(broker), is_routed }
     }
 }
 
@@ -40,7 +42,13 @@ impl LogHandler for BrokerHandler {
         session: &SelfMetered,
         requests: MessageStream<v1::ProduceRequest>,
     ) -> MessageStream<v1::ProduceResponse> {
-        Box::pin(produce::stream(&self.env, Arc::clone(&self.broker), session.clone(), requests))
+        Box::pin(produce::stream(
+            &self.env,
+            Arc::clone(&self.broker),
+            session.clone(),
+            requests,
+            self.is_routed,
+        ))
     }
 
     async fn fetch(
@@ -59,8 +67,15 @@ impl LogHandler for BrokerHandler {
         account: Account,
     ) -> Result<MessageStream<ChargedFetch>, Status> {
         Ok(Box::pin(
-            fetch::stream(&self.env, Arc::clone(&self.broker), session.clone(), requests, account)
-                .await?,
+            fetch::stream(
+                &self.env,
+                Arc::clone(&self.broker),
+                session.clone(),
+                requests,
+                account,
+                self.is_routed,
+            )
+            .await?,
         ))
     }
 

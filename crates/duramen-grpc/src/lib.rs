@@ -4,8 +4,10 @@
 //! Reflection and health checks are enabled. The broker authorizes every call in a single place.
 
 mod admin;
+mod anywhere;
 mod backup;
 mod balance;
+mod consume;
 mod discovery;
 mod error;
 mod faults;
@@ -18,6 +20,7 @@ mod handler;
 mod limits;
 mod pacing;
 mod produce;
+mod publish;
 mod queue;
 mod report;
 mod security;

@@ -76,3 +76,43 @@ pub(crate) const STATUS_MESSAGE_BYTES: usize = 900;
 /// How long a call that changes something may continue after its caller has lost access. This is
 /// longer than an election, so the client usually learns the outcome.
 pub(crate) const ENDED_SESSION_GRACE: Duration = Duration::from_secs(2);
+
+/// Records in one call of Publish. Their positions then fit into a small response.
+pub(crate) const PUBLISHED_RECORDS_MAX: usize = 10_000;
+
+/// The pause before this node repeats a call that found no leader.
+pub(crate) const ROUTING_RETRY: Duration = Duration::from_millis(100);
+
+/// How long a coordinator keeps another node waiting for the next response to a member.
+pub(crate) const RELAYED_POLL: Duration = Duration::from_secs(2);
+
+/// A relayed stream is dropped if its node has not asked for a response for this long.
+pub(crate) const RELAYED_IDLE: Duration = Duration::from_secs(10);
+
+/// Streams of members that other nodes relay to one coordinator.
+pub(crate) const RELAYED_STREAMS_MAX: usize = 16_384;
+
+/// Partitions of a Consume stream whose records are fetched, but not committed.
+pub(crate) const CONSUMED_PARTITIONS_OPEN: usize = 4;
+
+/// The size of each fetch for a Consume stream. Other partitions wait until it is processed.
+pub(crate) const CONSUME_FETCH_BYTES: u32 = 256 << 10;
+
+/// Memory for waiting in one partition of a Consume stream, without records.
+pub(crate) const CONSUMED_PARTITION_BYTES: usize = 1 << 10;
+
+/// Records in a response of Consume if the client names no number, as in Kafka.
+pub(crate) const CONSUMED_RECORDS_DEFAULT: u32 = 500;
+
+/// How long a client may take to commit a response, in milliseconds. With a session's length added,
+/// the maximum stays below that of a revocation.
+pub(crate) const PROCESSING_MS: std::ops::RangeInclusive<u32> = 1_000..=3_000_000;
+
+/// The same if the client names no time, as in the SDK.
+pub(crate) const PROCESSING_MS_DEFAULT: u32 = 300_000;
+
+/// How long an idle partition of a Consume stream waits at its leader in one call.
+pub(crate) const CONSUME_WAIT: Duration = Duration::from_secs(5);
+
+/// How long an ending Consume stream may take to store its commits, and then to leave.
+pub(crate) const CONSUME_CLOSE: Duration = Duration::from_secs(5);

@@ -77,9 +77,10 @@ pub(crate) fn stream(
     broker: Arc<Broker>,
     session: SelfMetered,
     requests: MessageStream<v1::ProduceRequest>,
+    is_routed: bool,
 ) -> impl Stream<Item = Result<v1::ProduceResponse, Status>> + Send + use<> {
     let (out, answers) = mpsc::channel(limits::STREAM_REQUESTS_MAX);
-    let serving = Side::of_call().scope(serve(broker, session, requests, out));
+    let serving = Side::of_call().scope(serve(broker, session, requests, is_routed, out));
     let task = env.tasks.request("produce-stream", serving);
     owned(answers, task)
 }
@@ -88,6 +89,7 @@ async fn serve(
     broker: Arc<Broker>,
     session: SelfMetered,
     requests: MessageStream<v1::ProduceRequest>,
+    is_routed: bool,
     out: mpsc::Sender<Result<v1::ProduceResponse, Status>>,
 ) {
     let mut waiting = FuturesUnordered::new();
@@ -96,12 +98,19 @@ async fn serve(
     let stopping = broker.stopping();
     let (ended, mut last_error) = (session.ended(), None);
     let requests = paced(&broker, &session, requests);
+    // Later requests wait for a forwarded one, so that they cannot overtake it.
+    let mut forwarded = FuturesUnordered::new();
     tokio::pin!(stopping, ended, requests);
-    while open || !waiting.is_empty() {
-        let room = open && waiting.len() < limits::STREAM_REQUESTS_MAX;
+    while open || !waiting.is_empty() || !forwarded.is_empty() {
+        let room = open && forwarded.is_empty() && waiting.len() < limits::STREAM_REQUESTS_MAX;
         tokio::select! {
             biased;
             Some(answer) = waiting.next(), if !waiting.is_empty() => {
+                if out.send(Ok(answer)).await.is_err() {
+                    return;
+                }
+            }
+            Some(answer) = forwarded.next(), if !forwarded.is_empty() => {
                 if out.send(Ok(answer)).await.is_err() {
                     return;
                 }
@@ -111,6 +120,9 @@ async fn serve(
             () = &mut stopping, if open => open = false,
             error = &mut ended, if open => (open, last_error) = (false, Some(error)),
             request = requests.try_next(), if room => match request {
+                Ok(Some((request, Ok(())))) if is_routed && is_led_elsewhere(&broker, &request) => {
+                    forwarded.push(forward(&broker, &session, request));
+                }
                 Ok(Some((request, admitted))) => {
                     let correlation_id = request.correlation_id;
                     let partition_key = Refusals::partition_key(&request);
@@ -146,6 +158,22 @@ async fn serve(
     if let Some(error) = last_error {
         drop(out.send(Err(error::status(&error))).await);
     }
+}
+
+fn is_led_elsewhere(broker: &Broker, request: &v1::ProduceRequest) -> bool {
+    let partition = PartitionId::new(request.partition);
+    translate::topic_id(&request.topic_id)
+        .is_ok_and(|id| broker.log().is_led_elsewhere(&request.topic, id, partition))
+}
+
+async fn forward(
+    broker: &Broker,
+    session: &SelfMetered,
+    request: v1::ProduceRequest,
+) -> v1::ProduceResponse {
+    let correlation_id = request.correlation_id;
+    let producing = async { broker.log().produce_anywhere(session, from_wire(request)?).await };
+    response(correlation_id, &producing.await)
 }
 
 /// Paces the requests. Acknowledgements are sent while a request waits.

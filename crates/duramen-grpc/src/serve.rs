@@ -21,6 +21,7 @@ use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
 use crate::admin::AdminApi;
+use crate::anywhere::Anywhere;
 use crate::backup::BackupApi;
 use crate::discovery::DiscoveryApi;
 use crate::faults::WithFaults;
@@ -67,7 +68,7 @@ pub fn serve_with<'a>(
         let (request_bytes, response_bytes) =
             (limits::SMALL_REQUEST_BYTES_MAX, duramen_net::limits::MESSAGE_BYTES_MAX);
         let name_bytes = limits::NAME_REQUEST_BYTES_MAX;
-        let log = Arc::new(LogApi::new(log_handler(BrokerHandler::new(env, &broker), faults)));
+        let log = Arc::new(log_api(env, &broker, faults.as_ref()));
         let log_service = LogServiceServer::from_arc(Arc::clone(&log))
             .max_decoding_message_size(request_bytes)
             .max_encoding_message_size(response_bytes);
@@ -113,7 +114,7 @@ pub fn serve_with<'a>(
             }
             Err(error) => tracing::error!(%error, "could not build the reflection service"),
         }
-        let routes = protect(routes.routes(), &broker);
+        let routes = protect(Anywhere::start(env, &broker, routes.routes()), &broker);
         let acceptor = broker.gate().acceptor().clone();
         let memory = Some(Arc::clone(broker.client_memory()));
         let admission = Admission::Clients(Arc::clone(broker.places()), Share::All, "grpc");
@@ -123,11 +124,15 @@ pub fn serve_with<'a>(
     })
 }
 
-fn log_handler(inner: BrokerHandler, faults: Option<Arc<dyn CallFaults>>) -> Box<dyn LogHandler> {
-    match faults {
-        None => Box::new(inner),
-        Some(faults) => Box::new(WithFaults { inner, faults }),
-    }
+fn log_api(env: &Env, broker: &Arc<Broker>, faults: Option<&Arc<dyn CallFaults>>) -> LogApi {
+    let handler = |is_routed| -> Box<dyn LogHandler> {
+        let inner = BrokerHandler::new(env, broker, is_routed);
+        match faults.cloned() {
+            None => Box::new(inner),
+            Some(faults) => Box::new(WithFaults { inner, faults }),
+        }
+    };
+    LogApi { broker: Arc::clone(broker), handler: handler(false), routing: handler(true) }
 }
 
 /// Updates the health service when the node's state changes.
@@ -144,6 +149,7 @@ async fn watch(broker: Arc<Broker>, reporter: HealthReporter) {
             "duramen.v1.LogService",
             "duramen.v1.AdminService",
             "duramen.v1.BackupService",
+            "duramen.v1.ConsumerService",
             "duramen.v1.GroupService",
             "duramen.v1.QueueService",
             "duramen.v1.SecurityService",

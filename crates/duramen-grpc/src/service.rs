@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use duramen_broker::{BrokerError, FetchLimits, PartitionName, SelfMetered};
+use duramen_broker::{Broker, BrokerError, FetchLimits, PartitionName, SelfMetered};
 use duramen_net::Account;
 use duramen_net::grpc::{Charged, Direct, Messages, respond};
 use duramen_proto::v1;
@@ -16,8 +16,11 @@ use prost::Message;
 use tonic::body::Body;
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::anywhere::is_routed;
 use crate::error::status;
 use crate::gate::{session_of, split};
+use crate::publish::publish;
+use crate::queue::read;
 use crate::{limits, translate};
 
 /// The requests or responses of a streaming call. An error ends the stream.
@@ -66,12 +69,15 @@ pub(crate) trait LogHandler: Send + Sync {
 
 /// The log service of a node.
 pub(crate) struct LogApi {
-    handler: Box<dyn LogHandler>,
+    pub(crate) broker: Arc<Broker>,
+    pub(crate) handler: Box<dyn LogHandler>,
+    /// Serves the streams of clients that do not look for leaders.
+    pub(crate) routing: Box<dyn LogHandler>,
 }
 
 impl LogApi {
-    pub(crate) const fn new(handler: Box<dyn LogHandler>) -> Self {
-        Self { handler }
+    fn stream_handler(&self, request: &http::Request<Body>) -> &dyn LogHandler {
+        if is_routed(&self.broker, request.headers()) { &*self.routing } else { &*self.handler }
     }
 
     /// Serves the calls with records. The generated code would copy the records, and could not
@@ -85,12 +91,14 @@ impl LogApi {
         let account = Account::of(&request);
         match request.uri().path() {
             "/duramen.v1.LogService/ProduceStream" => Ok(Box::pin(async move {
+                let handler = api.stream_handler(&request);
                 let requests = messages(request, &account, limits::BATCH_REQUEST_BYTES_MAX);
-                respond(Ok(api.handler.produce_stream(&session, Box::pin(requests))))
+                respond(Ok(handler.produce_stream(&session, Box::pin(requests))))
             })),
             "/duramen.v1.LogService/FetchStream" => Ok(Box::pin(async move {
+                let handler = api.stream_handler(&request);
                 let requests = messages(request, &account, limits::FETCH_REQUEST_BYTES_MAX);
-                respond(api.handler.fetch_stream(&session, Box::pin(requests), account).await)
+                respond(handler.fetch_stream(&session, Box::pin(requests), account).await)
             })),
             "/duramen.v1.LogService/Produce" => Ok(Box::pin(async move {
                 let answer = async {
@@ -109,6 +117,15 @@ impl LogApi {
                         request.set_format(v1::FetchFormat::Records);
                     }
                     api.handler.fetch(&session, request, &account).await
+                };
+                respond(answer.await.map(one))
+            })),
+            "/duramen.v1.LogService/Publish" => Ok(Box::pin(async move {
+                let answer = async {
+                    let request = read(request, &account, limits::REQUEST_BYTES_MAX).await?;
+                    publish(&api.broker, &session, request, &account)
+                        .await
+                        .map_err(|it| status(&it))
                 };
                 respond(answer.await.map(one))
             })),
@@ -169,6 +186,13 @@ pub(crate) fn fetch_limits(request: &v1::FetchRequest) -> FetchLimits {
 impl LogService for LogApi {
     type ProduceStreamStream = MessageStream<v1::ProduceResponse>;
     type FetchStreamStream = MessageStream<v1::FetchResponse>;
+
+    async fn publish(
+        &self,
+        _request: Request<v1::PublishRequest>,
+    ) -> Result<Response<v1::PublishResponse>, Status> {
+        Err(served_directly())
+    }
 
     async fn produce(
         &self,

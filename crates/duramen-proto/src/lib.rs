@@ -37,6 +37,9 @@ pub mod v1 {
 
     /// Name of the trailer that carries an encoded [`Error`] when a unary call fails.
     pub const ERROR_TRAILER: &str = "duramen-error-bin";
+
+    /// Name of the header whose value `client` asks for `NOT_LEADER` instead of forwarding.
+    pub const ROUTING_HEADER: &str = "duramen-routing";
 }
 
 /// The protocol between nodes, `duramen.internal.v1`. Not for clients: it changes with the node's

@@ -54,8 +54,10 @@ impl FeatureLevel {
     pub const NINE: Self = Self(9);
     /// The level that adds series of a key, labels of the cluster, and projects, push and schemas of Pub/Sub.
     pub const TEN: Self = Self(10);
+    /// The level from which nodes pass on all gRPC calls.
+    pub const ELEVEN: Self = Self(11);
     /// The newest level that this version supports.
-    pub const NEWEST: Self = Self::TEN;
+    pub const NEWEST: Self = Self::ELEVEN;
 
     /// Creates a level from another node or a file. It may be higher than [`Self::NEWEST`].
     #[must_use]

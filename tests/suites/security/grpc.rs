@@ -188,6 +188,12 @@ impl Streamed for ProduceResponse {
     }
 }
 
+impl Streamed for ConsumeResponse {
+    fn error(self) -> Option<Error> {
+        None
+    }
+}
+
 impl Streamed for FetchResponse {
     fn error(self) -> Option<Error> {
         if let fetch_response::Data::Error(error) = self.data? { Some(error) } else { None }

@@ -41,6 +41,9 @@ impl Dispatch {
             PeerCall::Consumers(queues) => {
                 Ok(Answer::Consumers(features.housekeeping.own_consumers(&queues)))
             }
+            PeerCall::Grpc(origin, question) => {
+                features.housekeeping.answer_grpc(Caller::from(*origin), question).await
+            }
             PeerCall::Relay(origin, question) => {
                 features.housekeeping.answer_relayed(Caller::from(*origin), question).await
             }

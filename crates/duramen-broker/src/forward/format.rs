@@ -41,6 +41,8 @@ pub(crate) enum PeerCall {
     Memory(Box<MemoryCall>),
     /// Counts the called node's AMQP consumers of some queues. Needs feature level 9.
     Consumers(Vec<QueueId>),
+    /// Like `Relay`, for the gRPC listener. Needs feature level 11.
+    Grpc(Box<Origin>, Bytes),
 }
 
 /// A call for a queue in memory. The calling node has authorized it.

@@ -87,6 +87,7 @@ pub(crate) async fn send(
     let wait = match &call {
         PeerCall::Leader(_, call) | PeerCall::LeaderFor(_, call, _) => call.wait(),
         PeerCall::Memory(call) => call.action.wait(),
+        PeerCall::Grpc(..) => limits::LONG_WAIT,
         PeerCall::Consumers(_)
         | PeerCall::WorkerReplies(_)
         | PeerCall::TopicReplies(..)

@@ -4,7 +4,7 @@
 //! that caller, so every operation is authorized where it is executed.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use duramen_boxed::boxed;
@@ -17,6 +17,7 @@ use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::forward::format::{Answer, Failure, PeerCall};
 use crate::forward::send::send;
+use crate::limits;
 
 /// Answers the questions of [`Housekeeping::relay`].
 pub trait Relay: fmt::Debug + Send + Sync {
@@ -69,6 +70,56 @@ impl Housekeeping {
         }
         let call = PeerCall::Relay(Box::new(session.origin()), question);
         match send(local, node, call).await? {
+            Answer::Relayed(answer) => Ok(answer),
+            _ => Err(BrokerError::UnexpectedAnswer),
+        }
+    }
+}
+
+impl Housekeeping {
+    /// Sets the receiver of the questions of [`Self::relay_grpc`].
+    pub fn set_grpc_relay(&self, relay: Weak<dyn Relay>) {
+        self.grpc.get_or_init(|| relay);
+    }
+
+    pub(crate) async fn answer_grpc(
+        &self,
+        caller: Caller,
+        question: Bytes,
+    ) -> Result<Answer, Failure> {
+        let relay = self.grpc.get().and_then(Weak::upgrade).ok_or(Failure::NotLeader(None))?;
+        Ok(Answer::Relayed(relay.answer(self.gate.session(caller), question).await))
+    }
+
+    /// Like [`Self::relay`], for the gRPC listener. Its answers may take long, so the call ends when
+    /// the other node falls silent.
+    ///
+    /// # Errors
+    /// The same as [`Self::relay`].
+    #[boxed]
+    pub async fn relay_grpc(
+        &self,
+        session: &Session,
+        node: NodeId,
+        question: Bytes,
+    ) -> Result<Bytes, BrokerError> {
+        let local = self.gate.admit_user(session)?;
+        local.metadata().state().require(FeatureLevel::ELEVEN)?;
+        if !local.host.is_node_up(node) {
+            return Err(BrokerError::NoLeader);
+        }
+        let silent = async {
+            while local.host.is_node_up(node) {
+                tokio::time::sleep(limits::WAIT_SLICE).await;
+            }
+        };
+        let call = PeerCall::Grpc(Box::new(session.origin()), question);
+        let answer = tokio::select! {
+            biased;
+            answer = send(local, node, call) => answer?,
+            () = silent => return Err(BrokerError::UnknownOutcome),
+        };
+        match answer {
             Answer::Relayed(answer) => Ok(answer),
             _ => Err(BrokerError::UnexpectedAnswer),
         }

@@ -1,12 +1,13 @@
 //! Produces and fetches for clients that do not know the leaders of partitions.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_boxed::boxed;
 use duramen_net::Account;
 use duramen_node::find_fresh;
-use duramen_types::{FeatureLevel, PartitionId, TopicId};
+use duramen_types::{FeatureLevel, Offset, PartitionId, TopicId};
 use tokio::time::Instant;
 
 use super::Log;
@@ -71,6 +72,31 @@ impl Log {
         let read =
             session.read(reading, |fetched| fetched.batches.iter().map(Bytes::len).sum()).await?;
         read.ok_or(BrokerError::ShuttingDown)
+    }
+
+    /// Returns the offset of a position, and whether a record is there within `wait`.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    #[boxed]
+    pub async fn locate_anywhere(
+        &self,
+        session: &Session,
+        (name, position): (&PartitionName, Position),
+        wait: Duration,
+    ) -> Result<(Offset, bool), BrokerError> {
+        let (local, found) = self.find_allowed(session, Operation::Read, name).await?;
+        match self.locate_at_leader(local, session, found.id, position, wait).await? {
+            Answer::Located { offset, has_records } => Ok((offset, has_records)),
+            _ => Err(BrokerError::UnexpectedAnswer),
+        }
+    }
+
+    /// Whether another node is known to lead a partition.
+    #[must_use]
+    pub fn is_led_elsewhere(&self, topic: &str, id: TopicId, partition: PartitionId) -> bool {
+        let led = self.gate.local().and_then(|local| local.led(&local.find(topic, id, partition)?));
+        matches!(led, Err(BrokerError::NotLeader { .. }))
     }
 
     #[boxed]

@@ -114,7 +114,7 @@ impl Cluster {
                 loop {
                     let last = list.as_ref().and_then(|list| list.groups.last());
                     let after = last.map(|last| last.group.clone()).unwrap_or_default();
-                    let request = v1::ListGroupsRequest { after };
+                    let request = v1::ListGroupsRequest { after, whole_cluster: false };
                     let mut answer = attempt(attempts, &node, client.list_groups(request)).await?;
                     let more = answer.more && !answer.groups.is_empty();
                     if let Some(mut first) = list.take() {

@@ -30,6 +30,7 @@ use crate::{ClientError, ClientOptions, Credentials};
 
 /// Header that contains [`ClientOptions::client_id`] in every call.
 const CLIENT_ID: HeaderName = HeaderName::from_static("duramen-client-id");
+const ROUTING: HeaderName = HeaderName::from_static(v1::ROUTING_HEADER);
 
 /// A node with separate connections for calls, produce streams, fetch streams, groups and the
 /// messages of queues. A throttled or unread stream blocks its connection, and must not delay other
@@ -202,6 +203,7 @@ impl Service<Request<Body>> for Named {
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        request.headers_mut().insert(ROUTING, HeaderValue::from_static("client"));
         if let Some(client_id) = &self.client_id {
             request.headers_mut().insert(CLIENT_ID, client_id.clone());
         }

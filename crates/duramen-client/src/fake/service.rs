@@ -335,6 +335,13 @@ impl LogService for FakeNode {
         Ok(Response::new(v1::ListOffsetsResponse { topic_id: request.topic_id, partitions }))
     }
 
+    async fn publish(
+        &self,
+        _: Request<v1::PublishRequest>,
+    ) -> Result<Response<v1::PublishResponse>, Status> {
+        Err(Status::unimplemented("the SDK chooses partitions itself"))
+    }
+
     async fn init_producer(
         &self,
         _request: Request<v1::InitProducerRequest>,

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use duramen_broker::{Assignment, Broker, BrokerError, Done, GroupSession, MemberAction, Session};
 use duramen_env::Env;
 use duramen_group::MemberEpoch;
-use duramen_net::grpc::Messages;
 use duramen_net::limits::MEMORY_PER_BYTE;
 use duramen_net::{Account, Side};
 use duramen_proto::v1;
@@ -14,7 +13,7 @@ use duramen_proto::v1::member_request::Request;
 use duramen_proto::v1::member_response::Response;
 use futures::future::BoxFuture;
 use futures::stream::FuturesOrdered;
-use futures::{FutureExt as _, Stream, StreamExt as _};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use prost::Message as _;
 use tokio::sync::mpsc;
 use tonic::Status;
@@ -23,22 +22,28 @@ use super::translate;
 use crate::error;
 use crate::limits;
 use crate::produce::owned;
+use crate::service::MessageStream;
 use crate::translate::invalid;
 
 type Answer = Result<v1::MemberResponse, Status>;
 
 /// Serves a member's stream.
-pub(super) fn stream(
+pub(crate) fn stream(
     env: &Env,
     broker: Arc<Broker>,
     session: Session,
-    requests: Messages<v1::MemberRequest>,
+    requests: MessageStream<v1::MemberRequest>,
     account: Account,
-) -> impl Stream<Item = Answer> + Send + use<> {
+) -> MessageStream<v1::MemberResponse> {
     let (out, answers) = mpsc::channel(limits::MEMBER_ANSWERS_WAITING);
     let serving = Side::of_call().scope(serve(broker, session, requests, account, out));
     let task = env.tasks.request("group-member", serving);
-    owned(answers, task)
+    Box::pin(owned(answers, task))
+}
+
+/// Returns the last response of a stream.
+pub(crate) fn failure(error: &BrokerError) -> Answer {
+    answer(Response::Error(error::of_group(error)))
 }
 
 fn answer(response: Response) -> Answer {
@@ -48,26 +53,26 @@ fn answer(response: Response) -> Answer {
 async fn serve(
     broker: Arc<Broker>,
     session: Session,
-    mut requests: Messages<v1::MemberRequest>,
+    mut requests: MessageStream<v1::MemberRequest>,
     account: Account,
     out: mpsc::Sender<Answer>,
 ) {
     let serving = Box::pin(serve_all(&broker, &session, &mut requests, account, &out));
     if let Err(error) = session.until_ended(serving).await.flatten() {
         // The client may have disconnected.
-        drop(out.send(answer(Response::Error(error::to_wire(&error)))).await);
+        drop(out.send(failure(&error)).await);
     }
 }
 
 async fn serve_all(
     broker: &Arc<Broker>,
     session: &Session,
-    requests: &mut Messages<v1::MemberRequest>,
+    requests: &mut MessageStream<v1::MemberRequest>,
     account: Account,
     out: &mpsc::Sender<Answer>,
 ) -> Result<(), BrokerError> {
     let Ok(Some(v1::MemberRequest { request: Some(Request::Join(join)) })) =
-        requests.message().await
+        requests.try_next().await
     else {
         return Err(invalid("join", "must be the first message"));
     };
@@ -111,7 +116,10 @@ struct MemberStream<'a> {
 }
 
 impl MemberStream<'_> {
-    async fn run(&mut self, requests: &mut Messages<v1::MemberRequest>) -> Result<(), BrokerError> {
+    async fn run(
+        &mut self,
+        requests: &mut MessageStream<v1::MemberRequest>,
+    ) -> Result<(), BrokerError> {
         let broker = self.broker;
         let stopping = broker.stopping();
         tokio::pin!(stopping);
@@ -137,7 +145,7 @@ impl MemberStream<'_> {
                 told = self.membership.assignment(), if open && !self.leaving => {
                     waiting.push_back(assigned(&told?));
                 }
-                request = requests.message(), if open && room && !self.leaving => match request {
+                request = requests.try_next(), if open && room && !self.leaving => match request {
                     Ok(Some(request)) => waiting.extend(self.take(request).await?),
                     // The session continues, because the member may reconnect.
                     Ok(None) | Err(_) => open = false,
@@ -226,7 +234,7 @@ impl MemberStream<'_> {
 }
 
 fn refused(correlation_id: u64, error: &BrokerError) -> Response {
-    let error = Some(error::to_wire(error));
+    let error = Some(error::of_group(error));
     Response::Commit(v1::CommitReply { correlation_id, refused: Vec::new(), error })
 }
 

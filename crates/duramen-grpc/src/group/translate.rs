@@ -20,7 +20,7 @@ use crate::translate::{invalid, topic_id, topic_id_to_wire};
 
 const NAME_RULE: &str = "must have 1 to 249 bytes without control characters";
 
-pub(super) fn group_name(text: &str) -> Result<GroupName, BrokerError> {
+pub(crate) fn group_name(text: &str) -> Result<GroupName, BrokerError> {
     GroupName::new(text).ok_or_else(|| invalid("group", NAME_RULE))
 }
 
@@ -172,7 +172,7 @@ fn count(count: usize) -> u32 {
 
 /// Takes messages until a response with `bytes` other bytes is full. Returns whether there are
 /// more.
-fn page<M: Message>(bytes: usize, messages: impl Iterator<Item = M>) -> (Vec<M>, bool) {
+pub(crate) fn page<M: Message>(bytes: usize, messages: impl Iterator<Item = M>) -> (Vec<M>, bool) {
     let (mut bytes, mut taken) = (bytes, Vec::new());
     for message in messages {
         if bytes >= limits::GROUP_RESPONSE_BYTES && !taken.is_empty() {

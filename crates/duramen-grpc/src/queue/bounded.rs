@@ -69,6 +69,16 @@ impl Nested for v1::SettleRequest {
     }
 }
 
+impl Nested for v1::PublishRequest {
+    const NAME: &'static str = "records";
+    const SHAPE: Shape = Shape(&[(2, RECORD)]);
+
+    fn add(&mut self, _: u32, encoded: Bytes) -> Result<(), DecodeError> {
+        self.records.push(v1::Record::decode(encoded)?);
+        Ok(())
+    }
+}
+
 impl Nested for v1::RequestRequest {
     const NAME: &'static str = "record";
     const SHAPE: Shape = Shape(&[(2, RECORD)]);

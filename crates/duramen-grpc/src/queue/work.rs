@@ -96,15 +96,29 @@ pub(super) async fn settle(
 ) -> Result<v1::SettleResponse, BrokerError> {
     let (request, _charge) = request.charge(account)?;
     admit_outputs(session.writes(), &request.settlements).await?;
+    let asked: Vec<_> = request.settlements.iter().map(v1::Settlement::outcome).collect();
     let settlements = request.settlements.into_iter().map(settlement).collect::<Result<_, _>>()?;
     let results = broker.queues().settle(session, &request.queue, settlements).await?;
+    let applied =
+        asked.into_iter().zip(&results).map(|(asked, it)| applied(asked, it).into()).collect();
     let results = results.into_iter().map(|settled| match settled {
         Settled::Accepted => v1::SettleResult::Accepted,
         Settled::AlreadyEnded => v1::SettleResult::AlreadyEnded,
         Settled::LeaseLost => v1::SettleResult::LeaseLost,
         Settled::OutboxFull | Settled::Early => v1::SettleResult::OutboxFull,
     });
-    Ok(v1::SettleResponse { results: results.map(i32::from).collect() })
+    Ok(v1::SettleResponse { results: results.map(i32::from).collect(), applied })
+}
+
+const fn applied(asked: v1::Outcome, settled: &Settled) -> v1::AppliedOutcome {
+    match asked {
+        _ if !matches!(settled, Settled::Accepted) => v1::AppliedOutcome::Unspecified,
+        v1::Outcome::Done => v1::AppliedOutcome::Done,
+        v1::Outcome::Retry => v1::AppliedOutcome::Retry,
+        v1::Outcome::Reject => v1::AppliedOutcome::Reject,
+        v1::Outcome::Release => v1::AppliedOutcome::Release,
+        v1::Outcome::Extend => v1::AppliedOutcome::Extend,
+    }
 }
 
 /// Counts outputs, replies and error texts. Error texts alone cause no delay, and neither do the

@@ -1091,7 +1091,7 @@ pub mod admin_service_client {
                 .insert(GrpcMethod::new("duramen.v1.AdminService", "AddPartitions"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Deletes the oldest records of a partition. Only the partition's leader accepts this call.
+        /// Deletes the oldest records of a partition.
         pub async fn delete_records(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteRecordsRequest>,
@@ -1669,7 +1669,7 @@ pub mod backup_service_client {
                 .insert(GrpcMethod::new("duramen.v1.BackupService", "ListCatalog"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Returns what a partition has removed, and what open transactions hold back. Needs the leader.
+        /// Returns what a partition has removed, and what open transactions hold back.
         pub async fn describe_partition(
             &mut self,
             request: impl tonic::IntoRequest<super::BackupPartition>,
@@ -1696,7 +1696,7 @@ pub mod backup_service_client {
                 );
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Returns a page of a queue's ledger, or of a partition's unsent outputs. Needs the leader.
+        /// Returns a page of a queue's ledger, or of a partition's unsent outputs.
         pub async fn export_ledger(
             &mut self,
             request: impl tonic::IntoRequest<super::ExportLedgerRequest>,
@@ -1747,7 +1747,7 @@ pub mod backup_service_client {
                 .insert(GrpcMethod::new("duramen.v1.BackupService", "RestoreTopic"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Executes one step of the restore of a partition. Needs the leader. A repeated call has no effect.
+        /// Executes one step of the restore of a partition. A repeated call has no effect.
         pub async fn restore_partition(
             &mut self,
             request: impl tonic::IntoRequest<super::RestorePartitionRequest>,
@@ -1871,6 +1871,738 @@ pub mod backup_service_client {
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.BackupService", "RestoreTopology"));
             crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PublishRequest {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// At most 10,000, with at most 16 MiB. A key chooses its partition as in Kafka's Java client:
+    /// (murmur2(key) & 0x7fffffff) % partitions. The records without a key share a random partition.
+    #[prost(message, repeated, tag = "2")]
+    pub records: ::prost::alloc::vec::Vec<Record>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PublishResponse {
+    /// One for each record, in the same order.
+    #[prost(message, repeated, tag = "1")]
+    pub records: ::prost::alloc::vec::Vec<PublishedRecord>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PublishedRecord {
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ProduceRequest {
+    /// Chosen by the client and returned in the response.
+    #[prost(uint64, tag = "1")]
+    pub correlation_id: u64,
+    #[prost(string, tag = "2")]
+    pub topic: ::prost::alloc::string::String,
+    /// 16 bytes; empty means the topic that currently has this name.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "4")]
+    pub partition: u32,
+    /// Maximum time for the request; 0 means 30 s.
+    #[prost(uint32, tag = "7")]
+    pub timeout_ms: u32,
+    /// For plain records: producer id, epoch and sequence number. A `producer_id` of 0 means not
+    /// idempotent.
+    #[prost(uint64, tag = "8")]
+    pub producer_id: u64,
+    #[prost(uint32, tag = "9")]
+    pub producer_epoch: u32,
+    #[prost(uint32, tag = "10")]
+    pub base_sequence: u32,
+    /// Minimum metadata index, from the response to an admin call. The node waits until it has this
+    /// state.
+    #[prost(uint64, tag = "11")]
+    pub metadata_index: u64,
+    #[prost(oneof = "produce_request::Payload", tags = "5, 6")]
+    pub payload: ::core::option::Option<produce_request::Payload>,
+}
+/// Nested message and enum types in `ProduceRequest`.
+pub mod produce_request {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Payload {
+        /// One or more consecutive record batches of version 2 (Kafka's format). They are stored
+        /// unchanged, either all or none. All batches of an idempotent producer must have the same
+        /// producer id and epoch, and consecutive sequence numbers. A retry must contain the same
+        /// batches, or a consecutive part of them, and no others.
+        #[prost(bytes, tag = "5")]
+        Batches(::prost::bytes::Bytes),
+        /// Plain records. The node stores them as one batch.
+        #[prost(message, tag = "6")]
+        Records(crate::RecordList),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProduceResponse {
+    #[prost(uint64, tag = "1")]
+    pub correlation_id: u64,
+    #[prost(oneof = "produce_response::Result", tags = "2, 3")]
+    pub result: ::core::option::Option<produce_response::Result>,
+}
+/// Nested message and enum types in `ProduceResponse`.
+pub mod produce_response {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Result {
+        #[prost(message, tag = "2")]
+        Ack(super::ProduceAck),
+        #[prost(message, tag = "3")]
+        Error(super::Error),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProduceAck {
+    #[prost(uint64, tag = "1")]
+    pub base_offset: u64,
+    #[prost(uint64, tag = "2")]
+    pub last_offset: u64,
+    /// The leader's time when it appended the records, in milliseconds since the epoch.
+    #[prost(int64, tag = "3")]
+    pub append_time: i64,
+    #[prost(uint64, tag = "4")]
+    pub leader_epoch: u64,
+    #[prost(uint64, tag = "5")]
+    pub log_start_offset: u64,
+    /// The batch had been appended before. The offsets are those of the original append.
+    #[prost(bool, tag = "6")]
+    pub duplicate: bool,
+    /// Number of voters known to have the records on disk, including this node.
+    #[prost(uint32, tag = "7")]
+    pub synced_replicas: u32,
+    #[prost(uint32, tag = "8")]
+    pub replicas: u32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FetchPosition {
+    #[prost(oneof = "fetch_position::Position", tags = "1, 2, 3, 4")]
+    pub position: ::core::option::Option<fetch_position::Position>,
+}
+/// Nested message and enum types in `FetchPosition`.
+pub mod fetch_position {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Position {
+        /// The first record at or after this offset. At the high watermark, the call waits for new
+        /// records.
+        #[prost(uint64, tag = "1")]
+        Offset(u64),
+        /// The first record with a timestamp at or after this one, in milliseconds since the epoch.
+        /// Later records may have earlier timestamps if producers set their own.
+        #[prost(int64, tag = "2")]
+        Timestamp(i64),
+        /// The first retained record.
+        #[prost(bool, tag = "3")]
+        First(bool),
+        /// This many records before the high watermark; 0 means only new records.
+        #[prost(uint64, tag = "4")]
+        Last(u64),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FetchRequest {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// 16 bytes; empty means the topic that currently has this name.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "3")]
+    pub partition: u32,
+    #[prost(message, optional, tag = "4")]
+    pub position: ::core::option::Option<FetchPosition>,
+    /// Approximate maximum size of the response, which always contains at least one batch. 0 means 1
+    /// MiB, and 16 MiB is the maximum. With plain records, a response also ends after 100,000 records
+    /// and headers, or before it exceeds 4 MiB, even within a batch. A larger record is sent alone.
+    #[prost(uint32, tag = "5")]
+    pub max_bytes: u32,
+    /// Wait for this many bytes or until `max_wait_ms` has passed; 0 means 1 byte.
+    #[prost(uint32, tag = "6")]
+    pub min_bytes: u32,
+    /// 0 means return immediately. At most 60,000.
+    #[prost(uint32, tag = "7")]
+    pub max_wait_ms: u32,
+    #[prost(enumeration = "FetchFormat", tag = "8")]
+    pub format: i32,
+    #[prost(uint64, tag = "9")]
+    pub metadata_index: u64,
+    /// The client's rack, for a stream that starts at an offset. The leader may then answer with
+    /// `nearer_node`, and a follower in this rack serves the stream. After an error, ask the leader.
+    #[prost(string, tag = "10")]
+    pub rack: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FetchResponse {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    #[prost(uint64, tag = "3")]
+    pub leader_epoch: u64,
+    #[prost(uint64, tag = "4")]
+    pub log_start_offset: u64,
+    #[prost(uint64, tag = "5")]
+    pub high_watermark: u64,
+    /// The first offset of this response. Skip all records below it.
+    #[prost(uint64, tag = "6")]
+    pub start_offset: u64,
+    /// The offset for the next request.
+    #[prost(uint64, tag = "7")]
+    pub next_offset: u64,
+    /// The number of offsets after `high_watermark` that open transactions hold back.
+    #[prost(uint64, tag = "21")]
+    pub unstable_offsets: u64,
+    /// A follower in the rack of the request. The stream ends; open it again at this node.
+    #[prost(message, optional, tag = "22")]
+    pub nearer_node: ::core::option::Option<Node>,
+    #[prost(oneof = "fetch_response::Data", tags = "8, 9, 10")]
+    pub data: ::core::option::Option<fetch_response::Data>,
+}
+/// Nested message and enum types in `FetchResponse`.
+pub mod fetch_response {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Data {
+        #[prost(bytes, tag = "8")]
+        Batches(::prost::bytes::Bytes),
+        #[prost(message, tag = "9")]
+        Records(crate::RecordList),
+        /// Only in streams. The stream ends after an error.
+        #[prost(message, tag = "10")]
+        Error(super::Error),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FetchStreamRequest {
+    /// Set only in the first message.
+    #[prost(message, optional, tag = "1")]
+    pub start: ::core::option::Option<FetchRequest>,
+    /// Number of bytes that the node may send, in addition to earlier credit.
+    #[prost(uint64, tag = "2")]
+    pub credit_bytes: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListOffsetsRequest {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(message, repeated, tag = "3")]
+    pub partitions: ::prost::alloc::vec::Vec<PartitionPosition>,
+    #[prost(uint64, tag = "4")]
+    pub metadata_index: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PartitionPosition {
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+    #[prost(message, optional, tag = "2")]
+    pub position: ::core::option::Option<FetchPosition>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListOffsetsResponse {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(message, repeated, tag = "2")]
+    pub partitions: ::prost::alloc::vec::Vec<PartitionOffsets>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PartitionOffsets {
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+    /// The offset of the requested position.
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
+    #[prost(uint64, tag = "3")]
+    pub log_start_offset: u64,
+    #[prost(uint64, tag = "4")]
+    pub high_watermark: u64,
+    #[prost(uint64, tag = "5")]
+    pub leader_epoch: u64,
+    #[prost(message, optional, tag = "6")]
+    pub error: ::core::option::Option<Error>,
+    /// Compaction may have removed records before this offset; 0 if it has never run. A reader that
+    /// has reached it has seen a value of every key.
+    #[prost(uint64, tag = "7")]
+    pub compacted_offset: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InitProducerRequest {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InitProducerResponse {
+    #[prost(uint64, tag = "1")]
+    pub producer_id: u64,
+    #[prost(uint32, tag = "2")]
+    pub producer_epoch: u32,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum FetchFormat {
+    /// Plain records in Fetch, and batches in FetchStream.
+    Default = 0,
+    /// Plain records, starting exactly at the requested offset.
+    Records = 1,
+    /// Record batches as stored. The first batch may contain records before the requested offset: skip
+    /// the records below `start_offset`. A batch may have no records.
+    Batches = 2,
+}
+impl FetchFormat {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Default => "FETCH_FORMAT_DEFAULT",
+            Self::Records => "FETCH_FORMAT_RECORDS",
+            Self::Batches => "FETCH_FORMAT_BATCHES",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "FETCH_FORMAT_DEFAULT" => Some(Self::Default),
+            "FETCH_FORMAT_RECORDS" => Some(Self::Records),
+            "FETCH_FORMAT_BATCHES" => Some(Self::Batches),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod log_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// In this service, the high watermark stops at the oldest open transaction of a Kafka client. Aborted
+    /// records and the markers of transactions have offsets, but are not returned.
+    #[derive(Debug, Clone)]
+    pub struct LogServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> LogServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> LogServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            LogServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Appends records to a topic, and chooses their partitions. Returns once a majority of replicas
+        /// has them on disk. After an error, some of them may be stored, so a retry can store them twice.
+        /// To keep the order of a key, start a call only after the previous one has succeeded.
+        pub async fn publish(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PublishRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PublishResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::AnyCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.LogService/Publish",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.LogService", "Publish"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Appends records to one partition. Returns once a majority of replicas has them on disk.
+        pub async fn produce(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ProduceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ProduceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::AnyCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.LogService/Produce",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.LogService", "Produce"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Like Produce, for high throughput: a stream with many requests in flight, to any partitions.
+        /// Responses arrive as requests finish, in order within each partition, and are matched by
+        /// `correlation_id`. Requests for partitions that another node leads are passed on one at a time.
+        pub async fn produce_stream(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::ProduceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::ProduceResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.LogService/ProduceStream",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.LogService", "ProduceStream"));
+            self.inner.streaming(req, path, codec).await
+        }
+        /// Reads from one partition, up to the high watermark. Waits up to `max_wait_ms` for data.
+        /// A node that does not lead the partition ignores `min_bytes`.
+        pub async fn fetch(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FetchRequest>,
+        ) -> std::result::Result<tonic::Response<super::FetchResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::AnyCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.LogService/Fetch",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.LogService", "Fetch"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Like Fetch, as a stream. The first message contains the partition,
+        /// the position and a credit in bytes; later messages add credit. The node sends data while credit
+        /// remains, and waits for new records at the end of the log.
+        pub async fn fetch_stream(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<
+                Message = super::FetchStreamRequest,
+            >,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::FetchResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.LogService/FetchStream",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.LogService", "FetchStream"));
+            self.inner.streaming(req, path, codec).await
+        }
+        /// Returns the first, last or timestamp-based offsets of partitions.
+        pub async fn list_offsets(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListOffsetsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListOffsetsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::AnyCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.LogService/ListOffsets",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.LogService", "ListOffsets"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Returns a new producer id for idempotent producing.
+        pub async fn init_producer(
+            &mut self,
+            request: impl tonic::IntoRequest<super::InitProducerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::InitProducerResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::AnyCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.LogService/InitProducer",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.LogService", "InitProducer"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConsumeRequest {
+    #[prost(oneof = "consume_request::Request", tags = "1, 2")]
+    pub request: ::core::option::Option<consume_request::Request>,
+}
+/// Nested message and enum types in `ConsumeRequest`.
+pub mod consume_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Request {
+        /// Only as the first message.
+        #[prost(message, tag = "1")]
+        Start(super::ConsumeStart),
+        /// The id of a response whose records are all processed.
+        #[prost(uint64, tag = "2")]
+        Commit(u64),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConsumeStart {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    /// The stream waits for topics that do not exist yet.
+    #[prost(string, repeated, tag = "2")]
+    pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Also reads the topics whose whole name matches this regular expression; empty means none.
+    #[prost(string, tag = "3")]
+    pub pattern: ::prost::alloc::string::String,
+    /// Where to start in partitions without a committed offset; absent means the first record. With
+    /// `last`, a partition that is newer than the group is read from its first record.
+    #[prost(message, optional, tag = "4")]
+    pub position: ::core::option::Option<FetchPosition>,
+    /// The most records in a response; 0 means 500.
+    #[prost(uint32, tag = "5")]
+    pub max_records: u32,
+    /// If a response has no commit after this long, the member leaves and the stream ends with
+    /// DEADLINE_EXCEEDED. From 1,000 to 3,000,000; 0 means 300,000.
+    #[prost(uint32, tag = "6")]
+    pub max_processing_ms: u32,
+    /// The name of the program, for display.
+    #[prost(string, tag = "7")]
+    pub client: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ConsumeResponse {
+    /// Valid only on this stream.
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(string, tag = "2")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "3")]
+    pub partition: u32,
+    /// At least one, in the order of their offsets.
+    #[prost(message, repeated, tag = "4")]
+    pub records: ::prost::alloc::vec::Vec<Record>,
+}
+/// Generated client implementations.
+pub mod consumer_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    #[derive(Debug, Clone)]
+    pub struct ConsumerServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> ConsumerServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ConsumerServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            ConsumerServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Joins a group, and delivers the records of the member's partitions. Needs feature level 11.
+        ///
+        /// Send `start`. Then process each response, and send its `id` as `commit`. A partition's next
+        /// response follows once that commit is stored. Up to four partitions have an open response.
+        ///
+        /// To leave, close the sending side. The status OK then confirms that all commits are handled.
+        /// After UNAVAILABLE, open a new stream at any node. Responses without a stored commit are
+        /// delivered again, perhaps to another member.
+        pub async fn consume(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::ConsumeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::ConsumeResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.ConsumerService/Consume",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.ConsumerService", "Consume"));
+            self.inner.streaming(req, path, codec).await
         }
     }
 }
@@ -2118,6 +2850,9 @@ pub struct SettleResponse {
     /// One for each settlement, in the same order.
     #[prost(enumeration = "SettleResult", repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<i32>,
+    /// What each settlement did. Some generated clients send a misspelled outcome as DONE.
+    #[prost(enumeration = "AppliedOutcome", repeated, tag = "2")]
+    pub applied: ::prost::alloc::vec::Vec<i32>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RequestRequest {
@@ -2520,6 +3255,45 @@ impl Outcome {
             "OUTCOME_REJECT" => Some(Self::Reject),
             "OUTCOME_RELEASE" => Some(Self::Release),
             "OUTCOME_EXTEND" => Some(Self::Extend),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum AppliedOutcome {
+    /// The settlement was not accepted.
+    Unspecified = 0,
+    Done = 1,
+    Retry = 2,
+    Reject = 3,
+    Release = 4,
+    Extend = 5,
+}
+impl AppliedOutcome {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "APPLIED_OUTCOME_UNSPECIFIED",
+            Self::Done => "APPLIED_OUTCOME_DONE",
+            Self::Retry => "APPLIED_OUTCOME_RETRY",
+            Self::Reject => "APPLIED_OUTCOME_REJECT",
+            Self::Release => "APPLIED_OUTCOME_RELEASE",
+            Self::Extend => "APPLIED_OUTCOME_EXTEND",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "APPLIED_OUTCOME_UNSPECIFIED" => Some(Self::Unspecified),
+            "APPLIED_OUTCOME_DONE" => Some(Self::Done),
+            "APPLIED_OUTCOME_RETRY" => Some(Self::Retry),
+            "APPLIED_OUTCOME_REJECT" => Some(Self::Reject),
+            "APPLIED_OUTCOME_RELEASE" => Some(Self::Release),
+            "APPLIED_OUTCOME_EXTEND" => Some(Self::Extend),
             _ => None,
         }
     }
@@ -3399,6 +4173,9 @@ pub struct ListGroupsRequest {
     /// Returns only groups with names after this one.
     #[prost(string, tag = "1")]
     pub after: ::prost::alloc::string::String,
+    /// Returns the groups of all nodes. Fails if a shard has no leader. Needs feature level 11.
+    #[prost(bool, tag = "2")]
+    pub whole_cluster: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListGroupsResponse {
@@ -3822,7 +4599,7 @@ pub mod group_service_client {
                 .insert(GrpcMethod::new("duramen.v1.GroupService", "CommitWithOutputs"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Returns the groups of all shards that the responding node leads.
+        /// Returns the groups of all shards that the responding node leads, or of the whole cluster.
         pub async fn list_groups(
             &mut self,
             request: impl tonic::IntoRequest<super::ListGroupsRequest>,
@@ -3972,521 +4749,6 @@ pub mod group_service_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.GroupService", "RemoveMember"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
-        }
-    }
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ProduceRequest {
-    /// Chosen by the client and returned in the response.
-    #[prost(uint64, tag = "1")]
-    pub correlation_id: u64,
-    #[prost(string, tag = "2")]
-    pub topic: ::prost::alloc::string::String,
-    /// 16 bytes; empty means the topic that currently has this name.
-    #[prost(bytes = "bytes", tag = "3")]
-    pub topic_id: ::prost::bytes::Bytes,
-    #[prost(uint32, tag = "4")]
-    pub partition: u32,
-    /// Maximum time for the request; 0 means 30 s.
-    #[prost(uint32, tag = "7")]
-    pub timeout_ms: u32,
-    /// For plain records: producer id, epoch and sequence number. A `producer_id` of 0 means not
-    /// idempotent.
-    #[prost(uint64, tag = "8")]
-    pub producer_id: u64,
-    #[prost(uint32, tag = "9")]
-    pub producer_epoch: u32,
-    #[prost(uint32, tag = "10")]
-    pub base_sequence: u32,
-    /// Minimum metadata index, from the response to an admin call. The node waits until it has this
-    /// state.
-    #[prost(uint64, tag = "11")]
-    pub metadata_index: u64,
-    #[prost(oneof = "produce_request::Payload", tags = "5, 6")]
-    pub payload: ::core::option::Option<produce_request::Payload>,
-}
-/// Nested message and enum types in `ProduceRequest`.
-pub mod produce_request {
-    #[derive(Clone, PartialEq, ::prost::Oneof)]
-    pub enum Payload {
-        /// One or more consecutive record batches of version 2 (Kafka's format). They are stored
-        /// unchanged, either all or none. All batches of an idempotent producer must have the same
-        /// producer id and epoch, and consecutive sequence numbers. A retry must contain the same
-        /// batches, or a consecutive part of them, and no others.
-        #[prost(bytes, tag = "5")]
-        Batches(::prost::bytes::Bytes),
-        /// Plain records. The node stores them as one batch.
-        #[prost(message, tag = "6")]
-        Records(crate::RecordList),
-    }
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ProduceResponse {
-    #[prost(uint64, tag = "1")]
-    pub correlation_id: u64,
-    #[prost(oneof = "produce_response::Result", tags = "2, 3")]
-    pub result: ::core::option::Option<produce_response::Result>,
-}
-/// Nested message and enum types in `ProduceResponse`.
-pub mod produce_response {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
-    pub enum Result {
-        #[prost(message, tag = "2")]
-        Ack(super::ProduceAck),
-        #[prost(message, tag = "3")]
-        Error(super::Error),
-    }
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ProduceAck {
-    #[prost(uint64, tag = "1")]
-    pub base_offset: u64,
-    #[prost(uint64, tag = "2")]
-    pub last_offset: u64,
-    /// The leader's time when it appended the records, in milliseconds since the epoch.
-    #[prost(int64, tag = "3")]
-    pub append_time: i64,
-    #[prost(uint64, tag = "4")]
-    pub leader_epoch: u64,
-    #[prost(uint64, tag = "5")]
-    pub log_start_offset: u64,
-    /// The batch had been appended before. The offsets are those of the original append.
-    #[prost(bool, tag = "6")]
-    pub duplicate: bool,
-    /// Number of voters known to have the records on disk, including this node.
-    #[prost(uint32, tag = "7")]
-    pub synced_replicas: u32,
-    #[prost(uint32, tag = "8")]
-    pub replicas: u32,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct FetchPosition {
-    #[prost(oneof = "fetch_position::Position", tags = "1, 2, 3, 4")]
-    pub position: ::core::option::Option<fetch_position::Position>,
-}
-/// Nested message and enum types in `FetchPosition`.
-pub mod fetch_position {
-    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
-    pub enum Position {
-        /// The first record at or after this offset. At the high watermark, the call waits for new
-        /// records.
-        #[prost(uint64, tag = "1")]
-        Offset(u64),
-        /// The first record with a timestamp at or after this one, in milliseconds since the epoch.
-        /// Later records may have earlier timestamps if producers set their own.
-        #[prost(int64, tag = "2")]
-        Timestamp(i64),
-        /// The first retained record.
-        #[prost(bool, tag = "3")]
-        First(bool),
-        /// This many records before the high watermark; 0 means only new records.
-        #[prost(uint64, tag = "4")]
-        Last(u64),
-    }
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct FetchRequest {
-    #[prost(string, tag = "1")]
-    pub topic: ::prost::alloc::string::String,
-    /// 16 bytes; empty means the topic that currently has this name.
-    #[prost(bytes = "bytes", tag = "2")]
-    pub topic_id: ::prost::bytes::Bytes,
-    #[prost(uint32, tag = "3")]
-    pub partition: u32,
-    #[prost(message, optional, tag = "4")]
-    pub position: ::core::option::Option<FetchPosition>,
-    /// Approximate maximum size of the response, which always contains at least one batch. 0 means 1
-    /// MiB, and 16 MiB is the maximum. With plain records, a response also ends after 100,000 records
-    /// and headers, or before it exceeds 4 MiB, even within a batch. A larger record is sent alone.
-    #[prost(uint32, tag = "5")]
-    pub max_bytes: u32,
-    /// Wait for this many bytes or until `max_wait_ms` has passed; 0 means 1 byte.
-    #[prost(uint32, tag = "6")]
-    pub min_bytes: u32,
-    /// 0 means return immediately. At most 60,000.
-    #[prost(uint32, tag = "7")]
-    pub max_wait_ms: u32,
-    #[prost(enumeration = "FetchFormat", tag = "8")]
-    pub format: i32,
-    #[prost(uint64, tag = "9")]
-    pub metadata_index: u64,
-    /// The client's rack, for a stream that starts at an offset. The leader may then answer with
-    /// `nearer_node`, and a follower in this rack serves the stream. After an error, ask the leader.
-    #[prost(string, tag = "10")]
-    pub rack: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct FetchResponse {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub topic_id: ::prost::bytes::Bytes,
-    #[prost(uint32, tag = "2")]
-    pub partition: u32,
-    #[prost(uint64, tag = "3")]
-    pub leader_epoch: u64,
-    #[prost(uint64, tag = "4")]
-    pub log_start_offset: u64,
-    #[prost(uint64, tag = "5")]
-    pub high_watermark: u64,
-    /// The first offset of this response. Skip all records below it.
-    #[prost(uint64, tag = "6")]
-    pub start_offset: u64,
-    /// The offset for the next request.
-    #[prost(uint64, tag = "7")]
-    pub next_offset: u64,
-    /// The number of offsets after `high_watermark` that open transactions hold back.
-    #[prost(uint64, tag = "21")]
-    pub unstable_offsets: u64,
-    /// A follower in the rack of the request. The stream ends; open it again at this node.
-    #[prost(message, optional, tag = "22")]
-    pub nearer_node: ::core::option::Option<Node>,
-    #[prost(oneof = "fetch_response::Data", tags = "8, 9, 10")]
-    pub data: ::core::option::Option<fetch_response::Data>,
-}
-/// Nested message and enum types in `FetchResponse`.
-pub mod fetch_response {
-    #[derive(Clone, PartialEq, ::prost::Oneof)]
-    pub enum Data {
-        #[prost(bytes, tag = "8")]
-        Batches(::prost::bytes::Bytes),
-        #[prost(message, tag = "9")]
-        Records(crate::RecordList),
-        /// Only in streams. The stream ends after an error.
-        #[prost(message, tag = "10")]
-        Error(super::Error),
-    }
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct FetchStreamRequest {
-    /// Set only in the first message.
-    #[prost(message, optional, tag = "1")]
-    pub start: ::core::option::Option<FetchRequest>,
-    /// Number of bytes that the node may send, in addition to earlier credit.
-    #[prost(uint64, tag = "2")]
-    pub credit_bytes: u64,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ListOffsetsRequest {
-    #[prost(string, tag = "1")]
-    pub topic: ::prost::alloc::string::String,
-    #[prost(bytes = "bytes", tag = "2")]
-    pub topic_id: ::prost::bytes::Bytes,
-    #[prost(message, repeated, tag = "3")]
-    pub partitions: ::prost::alloc::vec::Vec<PartitionPosition>,
-    #[prost(uint64, tag = "4")]
-    pub metadata_index: u64,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PartitionPosition {
-    #[prost(uint32, tag = "1")]
-    pub partition: u32,
-    #[prost(message, optional, tag = "2")]
-    pub position: ::core::option::Option<FetchPosition>,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ListOffsetsResponse {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub topic_id: ::prost::bytes::Bytes,
-    #[prost(message, repeated, tag = "2")]
-    pub partitions: ::prost::alloc::vec::Vec<PartitionOffsets>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PartitionOffsets {
-    #[prost(uint32, tag = "1")]
-    pub partition: u32,
-    /// The offset of the requested position.
-    #[prost(uint64, tag = "2")]
-    pub offset: u64,
-    #[prost(uint64, tag = "3")]
-    pub log_start_offset: u64,
-    #[prost(uint64, tag = "4")]
-    pub high_watermark: u64,
-    #[prost(uint64, tag = "5")]
-    pub leader_epoch: u64,
-    #[prost(message, optional, tag = "6")]
-    pub error: ::core::option::Option<Error>,
-    /// Compaction may have removed records before this offset; 0 if it has never run. A reader that
-    /// has reached it has seen a value of every key.
-    #[prost(uint64, tag = "7")]
-    pub compacted_offset: u64,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct InitProducerRequest {}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct InitProducerResponse {
-    #[prost(uint64, tag = "1")]
-    pub producer_id: u64,
-    #[prost(uint32, tag = "2")]
-    pub producer_epoch: u32,
-}
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum FetchFormat {
-    /// Plain records in Fetch, and batches in FetchStream.
-    Default = 0,
-    /// Plain records, starting exactly at the requested offset.
-    Records = 1,
-    /// Record batches as stored. The first batch may contain records before the requested offset: skip
-    /// the records below `start_offset`. A batch may have no records.
-    Batches = 2,
-}
-impl FetchFormat {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Default => "FETCH_FORMAT_DEFAULT",
-            Self::Records => "FETCH_FORMAT_RECORDS",
-            Self::Batches => "FETCH_FORMAT_BATCHES",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "FETCH_FORMAT_DEFAULT" => Some(Self::Default),
-            "FETCH_FORMAT_RECORDS" => Some(Self::Records),
-            "FETCH_FORMAT_BATCHES" => Some(Self::Batches),
-            _ => None,
-        }
-    }
-}
-/// Generated client implementations.
-pub mod log_service_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// In this service, the high watermark stops at the oldest open transaction of a Kafka client. Aborted
-    /// records and the markers of transactions have offsets, but are not returned.
-    #[derive(Debug, Clone)]
-    pub struct LogServiceClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl<T> LogServiceClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> LogServiceClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            LogServiceClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Appends records to one partition. Returns once a majority of replicas has them on disk.
-        /// Works at any node.
-        pub async fn produce(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ProduceRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ProduceResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::AnyCodec;
-            let path = http::uri::PathAndQuery::from_static(
-                "/duramen.v1.LogService/Produce",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("duramen.v1.LogService", "Produce"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
-        }
-        /// Like Produce, for high throughput: a stream with many requests in flight, to any partitions
-        /// that the node leads. Responses arrive as requests finish, in order within each partition, and
-        /// are matched by `correlation_id`.
-        pub async fn produce_stream(
-            &mut self,
-            request: impl tonic::IntoStreamingRequest<Message = super::ProduceRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::ProduceResponse>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/duramen.v1.LogService/ProduceStream",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("duramen.v1.LogService", "ProduceStream"));
-            self.inner.streaming(req, path, codec).await
-        }
-        /// Reads from one partition, up to the high watermark. Waits up to `max_wait_ms` for data.
-        /// Works at any node. A node that does not lead the partition ignores `min_bytes`.
-        pub async fn fetch(
-            &mut self,
-            request: impl tonic::IntoRequest<super::FetchRequest>,
-        ) -> std::result::Result<tonic::Response<super::FetchResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::AnyCodec;
-            let path = http::uri::PathAndQuery::from_static(
-                "/duramen.v1.LogService/Fetch",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("duramen.v1.LogService", "Fetch"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
-        }
-        /// Like Fetch, as a stream from the partition's leader. The first message contains the partition,
-        /// the position and a credit in bytes; later messages add credit. The node sends data while credit
-        /// remains, and waits for new records at the end of the log.
-        pub async fn fetch_stream(
-            &mut self,
-            request: impl tonic::IntoStreamingRequest<
-                Message = super::FetchStreamRequest,
-            >,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::FetchResponse>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/duramen.v1.LogService/FetchStream",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("duramen.v1.LogService", "FetchStream"));
-            self.inner.streaming(req, path, codec).await
-        }
-        /// Returns the first, last or timestamp-based offsets of partitions that this node leads.
-        pub async fn list_offsets(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListOffsetsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListOffsetsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::AnyCodec;
-            let path = http::uri::PathAndQuery::from_static(
-                "/duramen.v1.LogService/ListOffsets",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("duramen.v1.LogService", "ListOffsets"));
-            crate::unary::call(&mut self.inner, req, path, codec).await
-        }
-        /// Returns a new producer id for idempotent producing.
-        pub async fn init_producer(
-            &mut self,
-            request: impl tonic::IntoRequest<super::InitProducerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::InitProducerResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::unary::AnyCodec;
-            let path = http::uri::PathAndQuery::from_static(
-                "/duramen.v1.LogService/InitProducer",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("duramen.v1.LogService", "InitProducer"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }

@@ -61,7 +61,7 @@ pub mod admin_service_server {
             tonic::Response<crate::v1::AddPartitionsResponse>,
             tonic::Status,
         >;
-        /// Deletes the oldest records of a partition. Only the partition's leader accepts this call.
+        /// Deletes the oldest records of a partition.
         async fn delete_records(
             &self,
             request: tonic::Request<crate::v1::DeleteRecordsRequest>,
@@ -1094,7 +1094,7 @@ pub mod backup_service_server {
             tonic::Response<crate::v1::ListCatalogResponse>,
             tonic::Status,
         >;
-        /// Returns what a partition has removed, and what open transactions hold back. Needs the leader.
+        /// Returns what a partition has removed, and what open transactions hold back.
         async fn describe_partition(
             &self,
             request: tonic::Request<crate::v1::BackupPartition>,
@@ -1102,7 +1102,7 @@ pub mod backup_service_server {
             tonic::Response<crate::v1::DescribePartitionResponse>,
             tonic::Status,
         >;
-        /// Returns a page of a queue's ledger, or of a partition's unsent outputs. Needs the leader.
+        /// Returns a page of a queue's ledger, or of a partition's unsent outputs.
         async fn export_ledger(
             &self,
             request: tonic::Request<crate::v1::ExportLedgerRequest>,
@@ -1119,7 +1119,7 @@ pub mod backup_service_server {
             tonic::Response<crate::v1::RestoreTopicResponse>,
             tonic::Status,
         >;
-        /// Executes one step of the restore of a partition. Needs the leader. A repeated call has no effect.
+        /// Executes one step of the restore of a partition. A repeated call has no effect.
         async fn restore_partition(
             &self,
             request: tonic::Request<crate::v1::RestorePartitionRequest>,
@@ -1685,6 +1685,730 @@ pub mod backup_service_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "duramen.v1.BackupService";
     impl<T> tonic::server::NamedService for BackupServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Generated server implementations.
+pub mod log_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with LogServiceServer.
+    #[async_trait]
+    pub trait LogService: std::marker::Send + std::marker::Sync + 'static {
+        /// Appends records to a topic, and chooses their partitions. Returns once a majority of replicas
+        /// has them on disk. After an error, some of them may be stored, so a retry can store them twice.
+        /// To keep the order of a key, start a call only after the previous one has succeeded.
+        async fn publish(
+            &self,
+            request: tonic::Request<crate::v1::PublishRequest>,
+        ) -> std::result::Result<
+            tonic::Response<crate::v1::PublishResponse>,
+            tonic::Status,
+        >;
+        /// Appends records to one partition. Returns once a majority of replicas has them on disk.
+        async fn produce(
+            &self,
+            request: tonic::Request<crate::v1::ProduceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<crate::v1::ProduceResponse>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the ProduceStream method.
+        type ProduceStreamStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<crate::v1::ProduceResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Like Produce, for high throughput: a stream with many requests in flight, to any partitions.
+        /// Responses arrive as requests finish, in order within each partition, and are matched by
+        /// `correlation_id`. Requests for partitions that another node leads are passed on one at a time.
+        async fn produce_stream(
+            &self,
+            request: tonic::Request<tonic::Streaming<crate::v1::ProduceRequest>>,
+        ) -> std::result::Result<
+            tonic::Response<Self::ProduceStreamStream>,
+            tonic::Status,
+        >;
+        /// Reads from one partition, up to the high watermark. Waits up to `max_wait_ms` for data.
+        /// A node that does not lead the partition ignores `min_bytes`.
+        async fn fetch(
+            &self,
+            request: tonic::Request<crate::v1::FetchRequest>,
+        ) -> std::result::Result<
+            tonic::Response<crate::v1::FetchResponse>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the FetchStream method.
+        type FetchStreamStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<crate::v1::FetchResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Like Fetch, as a stream. The first message contains the partition,
+        /// the position and a credit in bytes; later messages add credit. The node sends data while credit
+        /// remains, and waits for new records at the end of the log.
+        async fn fetch_stream(
+            &self,
+            request: tonic::Request<tonic::Streaming<crate::v1::FetchStreamRequest>>,
+        ) -> std::result::Result<
+            tonic::Response<Self::FetchStreamStream>,
+            tonic::Status,
+        >;
+        /// Returns the first, last or timestamp-based offsets of partitions.
+        async fn list_offsets(
+            &self,
+            request: tonic::Request<crate::v1::ListOffsetsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<crate::v1::ListOffsetsResponse>,
+            tonic::Status,
+        >;
+        /// Returns a new producer id for idempotent producing.
+        async fn init_producer(
+            &self,
+            request: tonic::Request<crate::v1::InitProducerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<crate::v1::InitProducerResponse>,
+            tonic::Status,
+        >;
+    }
+    /// In this service, the high watermark stops at the oldest open transaction of a Kafka client. Aborted
+    /// records and the markers of transactions have offsets, but are not returned.
+    #[derive(Debug)]
+    pub struct LogServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> LogServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for LogServiceServer<T>
+    where
+        T: LogService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/duramen.v1.LogService/Publish" => {
+                    #[allow(non_camel_case_types)]
+                    struct PublishSvc<T: LogService>(pub Arc<T>);
+                    impl<
+                        T: LogService,
+                    > tonic::server::UnaryService<crate::v1::PublishRequest>
+                    for PublishSvc<T> {
+                        type Response = crate::v1::PublishResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<crate::v1::PublishRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as LogService>::publish(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PublishSvc(inner);
+                        let codec = crate::unary::AnyCodec;
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(crate::unary::handler(method), req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.LogService/Produce" => {
+                    #[allow(non_camel_case_types)]
+                    struct ProduceSvc<T: LogService>(pub Arc<T>);
+                    impl<
+                        T: LogService,
+                    > tonic::server::UnaryService<crate::v1::ProduceRequest>
+                    for ProduceSvc<T> {
+                        type Response = crate::v1::ProduceResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<crate::v1::ProduceRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as LogService>::produce(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ProduceSvc(inner);
+                        let codec = crate::unary::AnyCodec;
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(crate::unary::handler(method), req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.LogService/ProduceStream" => {
+                    #[allow(non_camel_case_types)]
+                    struct ProduceStreamSvc<T: LogService>(pub Arc<T>);
+                    impl<
+                        T: LogService,
+                    > tonic::server::StreamingService<crate::v1::ProduceRequest>
+                    for ProduceStreamSvc<T> {
+                        type Response = crate::v1::ProduceResponse;
+                        type ResponseStream = T::ProduceStreamStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                tonic::Streaming<crate::v1::ProduceRequest>,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as LogService>::produce_stream(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ProduceStreamSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.LogService/Fetch" => {
+                    #[allow(non_camel_case_types)]
+                    struct FetchSvc<T: LogService>(pub Arc<T>);
+                    impl<
+                        T: LogService,
+                    > tonic::server::UnaryService<crate::v1::FetchRequest>
+                    for FetchSvc<T> {
+                        type Response = crate::v1::FetchResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<crate::v1::FetchRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as LogService>::fetch(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FetchSvc(inner);
+                        let codec = crate::unary::AnyCodec;
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(crate::unary::handler(method), req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.LogService/FetchStream" => {
+                    #[allow(non_camel_case_types)]
+                    struct FetchStreamSvc<T: LogService>(pub Arc<T>);
+                    impl<
+                        T: LogService,
+                    > tonic::server::StreamingService<crate::v1::FetchStreamRequest>
+                    for FetchStreamSvc<T> {
+                        type Response = crate::v1::FetchResponse;
+                        type ResponseStream = T::FetchStreamStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                tonic::Streaming<crate::v1::FetchStreamRequest>,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as LogService>::fetch_stream(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FetchStreamSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.LogService/ListOffsets" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListOffsetsSvc<T: LogService>(pub Arc<T>);
+                    impl<
+                        T: LogService,
+                    > tonic::server::UnaryService<crate::v1::ListOffsetsRequest>
+                    for ListOffsetsSvc<T> {
+                        type Response = crate::v1::ListOffsetsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<crate::v1::ListOffsetsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as LogService>::list_offsets(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListOffsetsSvc(inner);
+                        let codec = crate::unary::AnyCodec;
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(crate::unary::handler(method), req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.LogService/InitProducer" => {
+                    #[allow(non_camel_case_types)]
+                    struct InitProducerSvc<T: LogService>(pub Arc<T>);
+                    impl<
+                        T: LogService,
+                    > tonic::server::UnaryService<crate::v1::InitProducerRequest>
+                    for InitProducerSvc<T> {
+                        type Response = crate::v1::InitProducerResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<crate::v1::InitProducerRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as LogService>::init_producer(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = InitProducerSvc(inner);
+                        let codec = crate::unary::AnyCodec;
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(crate::unary::handler(method), req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for LogServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "duramen.v1.LogService";
+    impl<T> tonic::server::NamedService for LogServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Generated server implementations.
+pub mod consumer_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with ConsumerServiceServer.
+    #[async_trait]
+    pub trait ConsumerService: std::marker::Send + std::marker::Sync + 'static {
+        /// Server streaming response type for the Consume method.
+        type ConsumeStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<crate::v1::ConsumeResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Joins a group, and delivers the records of the member's partitions. Needs feature level 11.
+        ///
+        /// Send `start`. Then process each response, and send its `id` as `commit`. A partition's next
+        /// response follows once that commit is stored. Up to four partitions have an open response.
+        ///
+        /// To leave, close the sending side. The status OK then confirms that all commits are handled.
+        /// After UNAVAILABLE, open a new stream at any node. Responses without a stored commit are
+        /// delivered again, perhaps to another member.
+        async fn consume(
+            &self,
+            request: tonic::Request<tonic::Streaming<crate::v1::ConsumeRequest>>,
+        ) -> std::result::Result<tonic::Response<Self::ConsumeStream>, tonic::Status>;
+    }
+    #[derive(Debug)]
+    pub struct ConsumerServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> ConsumerServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for ConsumerServiceServer<T>
+    where
+        T: ConsumerService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/duramen.v1.ConsumerService/Consume" => {
+                    #[allow(non_camel_case_types)]
+                    struct ConsumeSvc<T: ConsumerService>(pub Arc<T>);
+                    impl<
+                        T: ConsumerService,
+                    > tonic::server::StreamingService<crate::v1::ConsumeRequest>
+                    for ConsumeSvc<T> {
+                        type Response = crate::v1::ConsumeResponse;
+                        type ResponseStream = T::ConsumeStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                tonic::Streaming<crate::v1::ConsumeRequest>,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ConsumerService>::consume(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ConsumeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for ConsumerServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "duramen.v1.ConsumerService";
+    impl<T> tonic::server::NamedService for ConsumerServiceServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
@@ -2801,7 +3525,7 @@ pub mod group_service_server {
             tonic::Response<crate::v1::CommitWithOutputsResponse>,
             tonic::Status,
         >;
-        /// Returns the groups of all shards that the responding node leads.
+        /// Returns the groups of all shards that the responding node leads, or of the whole cluster.
         async fn list_groups(
             &self,
             request: tonic::Request<crate::v1::ListGroupsRequest>,
@@ -3419,480 +4143,6 @@ pub mod group_service_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "duramen.v1.GroupService";
     impl<T> tonic::server::NamedService for GroupServiceServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
-/// Generated server implementations.
-pub mod log_service_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with LogServiceServer.
-    #[async_trait]
-    pub trait LogService: std::marker::Send + std::marker::Sync + 'static {
-        /// Appends records to one partition. Returns once a majority of replicas has them on disk.
-        /// Works at any node.
-        async fn produce(
-            &self,
-            request: tonic::Request<crate::v1::ProduceRequest>,
-        ) -> std::result::Result<
-            tonic::Response<crate::v1::ProduceResponse>,
-            tonic::Status,
-        >;
-        /// Server streaming response type for the ProduceStream method.
-        type ProduceStreamStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<crate::v1::ProduceResponse, tonic::Status>,
-            >
-            + std::marker::Send
-            + 'static;
-        /// Like Produce, for high throughput: a stream with many requests in flight, to any partitions
-        /// that the node leads. Responses arrive as requests finish, in order within each partition, and
-        /// are matched by `correlation_id`.
-        async fn produce_stream(
-            &self,
-            request: tonic::Request<tonic::Streaming<crate::v1::ProduceRequest>>,
-        ) -> std::result::Result<
-            tonic::Response<Self::ProduceStreamStream>,
-            tonic::Status,
-        >;
-        /// Reads from one partition, up to the high watermark. Waits up to `max_wait_ms` for data.
-        /// Works at any node. A node that does not lead the partition ignores `min_bytes`.
-        async fn fetch(
-            &self,
-            request: tonic::Request<crate::v1::FetchRequest>,
-        ) -> std::result::Result<
-            tonic::Response<crate::v1::FetchResponse>,
-            tonic::Status,
-        >;
-        /// Server streaming response type for the FetchStream method.
-        type FetchStreamStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<crate::v1::FetchResponse, tonic::Status>,
-            >
-            + std::marker::Send
-            + 'static;
-        /// Like Fetch, as a stream from the partition's leader. The first message contains the partition,
-        /// the position and a credit in bytes; later messages add credit. The node sends data while credit
-        /// remains, and waits for new records at the end of the log.
-        async fn fetch_stream(
-            &self,
-            request: tonic::Request<tonic::Streaming<crate::v1::FetchStreamRequest>>,
-        ) -> std::result::Result<
-            tonic::Response<Self::FetchStreamStream>,
-            tonic::Status,
-        >;
-        /// Returns the first, last or timestamp-based offsets of partitions that this node leads.
-        async fn list_offsets(
-            &self,
-            request: tonic::Request<crate::v1::ListOffsetsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<crate::v1::ListOffsetsResponse>,
-            tonic::Status,
-        >;
-        /// Returns a new producer id for idempotent producing.
-        async fn init_producer(
-            &self,
-            request: tonic::Request<crate::v1::InitProducerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<crate::v1::InitProducerResponse>,
-            tonic::Status,
-        >;
-    }
-    /// In this service, the high watermark stops at the oldest open transaction of a Kafka client. Aborted
-    /// records and the markers of transactions have offsets, but are not returned.
-    #[derive(Debug)]
-    pub struct LogServiceServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> LogServiceServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for LogServiceServer<T>
-    where
-        T: LogService,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/duramen.v1.LogService/Produce" => {
-                    #[allow(non_camel_case_types)]
-                    struct ProduceSvc<T: LogService>(pub Arc<T>);
-                    impl<
-                        T: LogService,
-                    > tonic::server::UnaryService<crate::v1::ProduceRequest>
-                    for ProduceSvc<T> {
-                        type Response = crate::v1::ProduceResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<crate::v1::ProduceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as LogService>::produce(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ProduceSvc(inner);
-                        let codec = crate::unary::AnyCodec;
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::handler(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/duramen.v1.LogService/ProduceStream" => {
-                    #[allow(non_camel_case_types)]
-                    struct ProduceStreamSvc<T: LogService>(pub Arc<T>);
-                    impl<
-                        T: LogService,
-                    > tonic::server::StreamingService<crate::v1::ProduceRequest>
-                    for ProduceStreamSvc<T> {
-                        type Response = crate::v1::ProduceResponse;
-                        type ResponseStream = T::ProduceStreamStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                tonic::Streaming<crate::v1::ProduceRequest>,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as LogService>::produce_stream(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ProduceStreamSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/duramen.v1.LogService/Fetch" => {
-                    #[allow(non_camel_case_types)]
-                    struct FetchSvc<T: LogService>(pub Arc<T>);
-                    impl<
-                        T: LogService,
-                    > tonic::server::UnaryService<crate::v1::FetchRequest>
-                    for FetchSvc<T> {
-                        type Response = crate::v1::FetchResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<crate::v1::FetchRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as LogService>::fetch(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = FetchSvc(inner);
-                        let codec = crate::unary::AnyCodec;
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::handler(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/duramen.v1.LogService/FetchStream" => {
-                    #[allow(non_camel_case_types)]
-                    struct FetchStreamSvc<T: LogService>(pub Arc<T>);
-                    impl<
-                        T: LogService,
-                    > tonic::server::StreamingService<crate::v1::FetchStreamRequest>
-                    for FetchStreamSvc<T> {
-                        type Response = crate::v1::FetchResponse;
-                        type ResponseStream = T::FetchStreamStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                tonic::Streaming<crate::v1::FetchStreamRequest>,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as LogService>::fetch_stream(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = FetchStreamSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/duramen.v1.LogService/ListOffsets" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListOffsetsSvc<T: LogService>(pub Arc<T>);
-                    impl<
-                        T: LogService,
-                    > tonic::server::UnaryService<crate::v1::ListOffsetsRequest>
-                    for ListOffsetsSvc<T> {
-                        type Response = crate::v1::ListOffsetsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<crate::v1::ListOffsetsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as LogService>::list_offsets(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListOffsetsSvc(inner);
-                        let codec = crate::unary::AnyCodec;
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::handler(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/duramen.v1.LogService/InitProducer" => {
-                    #[allow(non_camel_case_types)]
-                    struct InitProducerSvc<T: LogService>(pub Arc<T>);
-                    impl<
-                        T: LogService,
-                    > tonic::server::UnaryService<crate::v1::InitProducerRequest>
-                    for InitProducerSvc<T> {
-                        type Response = crate::v1::InitProducerResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<crate::v1::InitProducerRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as LogService>::init_producer(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = InitProducerSvc(inner);
-                        let codec = crate::unary::AnyCodec;
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(crate::unary::handler(method), req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for LogServiceServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "duramen.v1.LogService";
-    impl<T> tonic::server::NamedService for LogServiceServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

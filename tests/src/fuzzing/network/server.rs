@@ -169,6 +169,13 @@ impl LogService for Reader {
         self.took()
     }
 
+    async fn publish(
+        &self,
+        _: Request<v1::PublishRequest>,
+    ) -> Result<Response<v1::PublishResponse>, Status> {
+        Err(Status::unimplemented("the SDK chooses partitions itself"))
+    }
+
     async fn init_producer(
         &self,
         _: Request<v1::InitProducerRequest>,

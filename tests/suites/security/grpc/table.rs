@@ -39,6 +39,7 @@ fn row(
                 "Log/ProduceStream" => first::<ProduceResponse>(&wire, path, request).await,
                 "Log/FetchStream" => first::<FetchResponse>(&wire, path, request).await,
                 "Group/Member" => first::<MemberResponse>(&wire, path, request).await,
+                "Consumer/Consume" => first::<ConsumeResponse>(&wire, path, request).await,
                 _ => wire.call(path, request).await,
             }
         })
@@ -47,9 +48,20 @@ fn row(
 }
 
 fn topics() -> Vec<Row> {
+    let start = message!(ConsumeStart: group = "simple", topics = ["orders".to_owned()]);
     let partitions = [PartitionPosition { partition: 0, position: fetch().position }];
     let set = [("retention.ms".to_owned(), "86400000".to_owned())];
     vec![
+        row(
+            "Log/Publish",
+            &[(Write, TOPIC)],
+            message!(PublishRequest: topic = "orders", records = [record(1)]),
+        ),
+        row(
+            "Consumer/Consume",
+            &[(Read, (ResourceKind::Group, "simple")), (Read, TOPIC)],
+            message!(ConsumeRequest: request = consume_request::Request::Start(start)),
+        ),
         row("Log/Produce", &[(Write, TOPIC)], produce(record(1))),
         row("Log/ProduceStream", &[(Write, TOPIC)], produce(record(1))),
         row("Log/Fetch", &[(Read, TOPIC)], fetch()),

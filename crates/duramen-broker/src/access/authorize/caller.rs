@@ -109,7 +109,9 @@ impl Caller {
         self.origin.address
     }
 
-    pub(crate) fn client_id(&self) -> &str {
+    /// Returns the name that the client has given itself.
+    #[must_use]
+    pub fn client_id(&self) -> &str {
         &self.call.client_id
     }
 
