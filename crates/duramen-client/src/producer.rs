@@ -204,11 +204,16 @@ impl Producer {
     /// The errors of [`send`](Self::send) and of its delivery.
     pub async fn send_now(&self, record: ProducerRecord) -> Result<RecordMetadata, ClientError> {
         let delivery = self.send(record).await?;
-        if let Some(cell) = self.shared.cells.get(delivery.partition.get()) {
+        self.end_linger(delivery.partition);
+        delivery.await
+    }
+
+    /// Sends the current batch of a partition without waiting for more records.
+    pub fn end_linger(&self, partition: PartitionId) {
+        if let Some(cell) = self.shared.cells.get(partition.get()) {
             cell.lock().end_linger();
             cell.wake.notify_one();
         }
-        delivery.await
     }
 
     /// Like [`send`](Self::send), but never waits. It can be called from any thread.

@@ -154,6 +154,19 @@ impl Delivery {
     pub const fn partition(&self) -> PartitionId {
         self.partition
     }
+
+    /// Whether the record is the first of its batch. The records of a batch succeed or fail
+    /// together, so the first ones show every failure.
+    #[must_use]
+    pub const fn starts_batch(&self) -> bool {
+        self.index == 0
+    }
+}
+
+impl Clone for Delivery {
+    fn clone(&self) -> Self {
+        Self { outcome: Arc::clone(&self.outcome), waker: None, ..*self }
+    }
 }
 
 impl Future for Delivery {

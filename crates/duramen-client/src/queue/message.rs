@@ -80,7 +80,7 @@ impl Message {
 
     /// Returns the settlement that makes the message ready again without counting a failure.
     pub fn release(&self) -> Settlement {
-        self.settled(Settled::new(Outcome::Release, None, String::new()))
+        self.settled(Settled::release())
     }
 
     /// Returns the settlement that restarts the lease, optionally with another length.
@@ -147,6 +147,11 @@ impl Settled {
     /// Like [`retry`](Self::retry), with this delay instead of the queue's.
     pub fn retry_in(delay: Duration, error: impl Into<String>) -> Self {
         Self::new(Outcome::Retry, Some(delay), error.into())
+    }
+
+    /// The message becomes ready again without counting a failure.
+    pub fn release() -> Self {
+        Self::new(Outcome::Release, None, String::new())
     }
 
     /// The message becomes a dead letter.
