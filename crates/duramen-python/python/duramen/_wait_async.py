@@ -1,0 +1,89 @@
+"""Turns the calls of the extension module into awaitables with the same signatures."""
+
+import asyncio
+import os
+from collections.abc import Callable, Coroutine, Generator
+from functools import update_wrapper
+from typing import Any, Concatenate, Generic, Self, TypeVar
+from weakref import WeakKeyDictionary
+
+from ._common import C, Handle, N, P, T
+from ._native import Call, Wakeups
+
+
+class _Waiters:
+    """The waiting calls of one event loop, which share a socket."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.wakeups = Wakeups()
+        self.futures: dict[int, asyncio.Future[None]] = {}
+        loop.add_reader(self.wakeups.fileno(), self._wake)
+
+    def _wake(self) -> None:
+        for token in self.wakeups.take():
+            if (future := self.futures.get(token)) and not future.done():
+                future.set_result(None)
+
+
+_loops: WeakKeyDictionary[asyncio.AbstractEventLoop, _Waiters] = WeakKeyDictionary()
+os.register_at_fork(after_in_child=_loops.clear)
+
+
+async def wait(call: Call[T]) -> T:
+    loop, token = asyncio.get_running_loop(), id(call)
+    waiters = _loops.get(loop) or _loops.setdefault(loop, _Waiters(loop))
+    try:
+        while (result := call.poll(waiters.wakeups, token)) is None:
+            waiters.futures[token] = loop.create_future()
+            await waiters.futures[token]
+        return result[0]
+    finally:
+        call.cancel()
+        waiters.futures.pop(token, None)
+
+
+class Resource(Handle[C]):
+    async def close(self) -> None:
+        """Finishes the pending work and closes the object, as the end of an `async with` block does."""
+        await wait(self._native.close())
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self.close()
+
+
+R = TypeVar("R", bound=Resource[Any])
+
+
+class Opening(Generic[R]):
+    """Opens an object, either with `await` or with `async with`."""
+
+    def __init__(self, start: Callable[[], Call[C]], wrap: Callable[[C], R]) -> None:
+        self._start, self._wrap = start, wrap
+
+    def __await__(self) -> Generator[Any, None, R]:
+        return self.__aenter__().__await__()
+
+    async def __aenter__(self) -> R:
+        self._opened = self._wrap(await wait(self._start()))
+        return self._opened
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self._opened.close()
+
+
+def method(start: Callable[Concatenate[N, P], Call[T]]) -> Callable[Concatenate[Handle[N], P], Coroutine[Any, Any, T]]:
+    async def call(self: Handle[N], /, *args: P.args, **options: P.kwargs) -> T:
+        return await wait(start(self._native, *args, **options))
+
+    return update_wrapper(call, start)
+
+
+def opener(start: Callable[Concatenate[N, P], Call[C]], wrap: Callable[[C], R]) -> Callable[Concatenate[Handle[N], P], Opening[R]]:
+    return update_wrapper(lambda self, /, *args, **options: Opening(lambda: start(self._native, *args, **options), wrap), start)
+
+
+def constructor(start: Callable[P, Call[C]], wrap: Callable[[C], R]) -> Callable[P, Opening[R]]:
+    return update_wrapper(lambda *args, **options: Opening(lambda: start(*args, **options), wrap), start)

@@ -1,0 +1,118 @@
+//! The pipeline. A task owns it, because a batch borrows its pipeline until the commit.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use duramen_client::{self as sdk, BatchOutcome, ClientError};
+use duramen_env::Tasks;
+use duramen_env::panics::lock;
+use futures::FutureExt;
+use futures::future::{BoxFuture, Shared as SharedFuture};
+use pyo3::prelude::*;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use crate::arguments::{Any, read};
+use crate::call::{ABORTED, Call, NONE};
+use crate::error::{convert, invalid};
+use crate::record::{Output, Record};
+use crate::runtime::Local;
+
+const CLOSED: ClientError = ClientError::Closed { what: "pipeline" };
+
+/// Takes the outputs of a batch, and the receiver of the commit's result.
+type Commit = oneshot::Sender<(Vec<Output>, oneshot::Sender<Result<BatchOutcome, ClientError>>)>;
+type Batch = Result<(Vec<Record>, Commit), ClientError>;
+
+#[pyclass(frozen, module = "duramen._native")]
+pub(crate) struct Pipeline(Local<Arc<Shared>>);
+
+struct Shared {
+    batches: tokio::sync::Mutex<mpsc::Receiver<Batch>>,
+    /// The batch that Python is processing.
+    current: Mutex<Option<Commit>>,
+    closed: watch::Sender<bool>,
+    ended: SharedFuture<BoxFuture<'static, Result<(), ClientError>>>,
+}
+
+impl Pipeline {
+    pub(crate) fn new(mut pipeline: sdk::Pipeline, max_records: usize) -> Self {
+        let (sender, batches) = mpsc::channel(1);
+        let (closed, mut closing) = watch::channel(false);
+        let task = Tasks::real().request("python-pipeline", async move {
+            tokio::select! {
+                biased;
+                _ = closing.changed() => {}
+                () = serve(&mut pipeline, max_records, sender) => {}
+            }
+            pipeline.close().await
+        });
+        let ended = async { task.finished().await.ok().flatten().ok_or(ABORTED)? }.boxed().shared();
+        let shared = Shared { batches: batches.into(), current: Mutex::default(), closed, ended };
+        Self(Local::new(Arc::new(shared)))
+    }
+}
+
+async fn serve(pipeline: &mut sdk::Pipeline, max_records: usize, batches: mpsc::Sender<Batch>) {
+    while let Some(batch) = pipeline.next_batch(max_records).await {
+        let (commit, request) = oneshot::channel();
+        let records = batch.as_ref().map(|it| it.records().iter().cloned().map(Record).collect());
+        let offer = records.map(|records| (records, commit)).map_err(Clone::clone);
+        if batches.send(offer).await.is_err() {
+            return;
+        }
+        if let (Ok(batch), Ok((outputs, result))) = (batch, request.await) {
+            let outputs: Vec<_> = outputs.into_iter().map(|it| (it.topic, it.record)).collect();
+            drop(result.send(batch.commit(outputs).await));
+        }
+    }
+}
+
+#[pymethods]
+impl Pipeline {
+    /// Begins a loop. An uncommitted batch of an earlier loop is read again.
+    fn begin(&self) -> PyResult<()> {
+        let shared = self.0.get()?;
+        lock(&shared.current).take();
+        if *shared.closed.borrow() { Err(convert(CLOSED)) } else { Ok(()) }
+    }
+
+    /// Waits for a batch. Returns `None` if the loop has ended.
+    fn next(&self, timeout: &Any<'_>) -> PyResult<Call> {
+        let timeout = read::<Option<_>>("timeout", timeout)?.unwrap_or(Duration::MAX);
+        let shared = Arc::clone(self.0.get()?);
+        if lock(&shared.current).is_some() {
+            return Err(invalid("each batch", "be committed, even if it has no outputs"));
+        }
+        Ok(Call::inline(async move {
+            let next = async { shared.batches.lock().await.recv().await };
+            let batch = tokio::time::timeout(timeout, next).await.ok().flatten();
+            let (records, commit) = batch.filter(|_| !*shared.closed.borrow()).transpose()?.unzip();
+            *lock(&shared.current) = commit;
+            Ok(records)
+        }))
+    }
+
+    /// Stores the outputs and commits the current batch: both or neither. Returns `False` if the
+    /// member has lost a partition. The group then continues at its committed offsets.
+    fn commit(&self, outputs: &Any<'_>) -> PyResult<Call> {
+        let (shared, outputs) = (self.0.get()?, read("outputs", outputs)?);
+        if *shared.closed.borrow() {
+            return Err(convert(CLOSED));
+        }
+        let commit = lock(&shared.current).take();
+        let commit = commit.ok_or_else(|| invalid("commit", "be called once for each batch"))?;
+        let (sender, result) = oneshot::channel();
+        drop(commit.send((outputs, sender)));
+        let unknown = ClientError::UnknownOutcome { what: "the commit", source: None };
+        Ok(Call::inline(async {
+            Ok(result.await.unwrap_or(Err(unknown))? == BatchOutcome::Committed)
+        }))
+    }
+
+    fn close(&self) -> PyResult<Call> {
+        let shared = self.0.get()?;
+        shared.closed.send_replace(true);
+        lock(&shared.current).take();
+        Call::shielded(shared.ended.clone().map(|result| result.map(|()| NONE)))
+    }
+}
