@@ -13,6 +13,7 @@ mod pipeline;
 mod place;
 mod progress;
 mod record;
+mod run;
 mod shared;
 
 #[cfg(test)]

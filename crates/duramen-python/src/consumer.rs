@@ -46,12 +46,13 @@ struct State {
     newest_loop: u64,
     max_records: usize,
     timeout: Option<Duration>,
-    /// Records to return before those of the source.
+    /// Records to return before those of the source. The last one of a run has its ticket.
     waiting: VecDeque<(ConsumerRecord, Option<Ticket>)>,
     /// The group's records that the newest loop is processing.
-    returned: Vec<(ConsumerRecord, Ticket)>,
+    returned: Vec<(ConsumerRecord, Option<Ticket>)>,
     /// The error to raise after the waiting records.
     error: Option<ClientError>,
+    is_member: bool,
     is_closed: bool,
 }
 
@@ -61,12 +62,14 @@ impl State {
     }
 
     fn finish_returned(&mut self) {
-        self.returned.drain(..).for_each(|(_, ticket)| ticket.done());
+        self.returned.drain(..).filter_map(|(_, ticket)| ticket).for_each(|ticket| ticket.done());
     }
 
     fn pop(&mut self) -> Option<Record> {
         let (record, ticket) = self.waiting.pop_front()?;
-        self.returned.extend(ticket.map(|ticket| (record.clone(), ticket)));
+        if self.is_member {
+            self.returned.push((record.clone(), ticket));
+        }
         Some(Record(record))
     }
 }
@@ -76,18 +79,21 @@ impl Shared {
     fn fill(&self, state: &mut State, count: usize, context: &mut Context<'_>) -> Poll<()> {
         let Ok(mut source) = self.source.try_lock() else { return Poll::Pending };
         while state.waiting.len() < count && state.error.is_none() {
+            let room = count - state.waiting.len();
+            let push = |record| state.waiting.push_back((record, None));
             let next = match &mut *source {
-                Source::Plain(consumer) => {
-                    consumer.poll_next_unpin(context).map_ok(|it| (it, None))
+                Source::Plain(consumer) => consumer.poll_next_unpin(context).map_ok(push),
+                Source::Member(member) => {
+                    member.poll_next_run(context, room, push).map_ok(|ticket| {
+                        if let Some((_, last)) = state.waiting.back_mut() {
+                            *last = Some(ticket);
+                        }
+                    })
                 }
-                Source::Member(member) => member.poll_next_unpin(context).map_ok(|record| {
-                    let (record, ticket) = record.into_parts();
-                    (record, Some(ticket))
-                }),
                 Source::Closed => break,
             };
             match ready!(next) {
-                Some(Ok(record)) => state.waiting.push_back(record),
+                Some(Ok(())) => {}
                 Some(Err(error)) => state.error = Some(error),
                 None => break,
             }
@@ -133,7 +139,8 @@ impl Consumer {
     }
 
     fn new(source: Source) -> Self {
-        let (state, waker) = Default::default();
+        let is_member = matches!(source, Source::Member(_));
+        let (state, waker) = (State { is_member, ..State::default() }.into(), AtomicWaker::new());
         Self(Local::new(Arc::new(Shared { source: source.into(), state, waker })))
     }
 
@@ -151,8 +158,8 @@ impl Consumer {
         let limits = (batch_size(read("max_records", max_records)?)?, read("timeout", timeout)?);
         let shared = self.open()?;
         let mut state = lock(&shared.state);
-        while let Some((record, ticket)) = state.returned.pop() {
-            state.waiting.push_front((record, Some(ticket)));
+        while let Some(unfinished) = state.returned.pop() {
+            state.waiting.push_front(unfinished);
         }
         (state.max_records, state.timeout) = limits;
         state.newest_loop += 1;
@@ -168,7 +175,11 @@ impl Consumer {
     fn next_batch(&self, number: u64) -> PyResult<Option<Vec<Record>>> {
         Ok(self.0.get()?.advance(number, |state| {
             let count = state.max_records.min(state.waiting.len());
-            (count > 0).then(|| (0..count).filter_map(|_| state.pop()).collect())
+            (count > 0).then(|| {
+                let mut batch = Vec::with_capacity(count);
+                batch.extend((0..count).filter_map(|_| state.pop()));
+                batch
+            })
         }))
     }
 
