@@ -2,6 +2,7 @@
 //!
 //! The clients are installed from the registries of their languages when a suite first runs.
 
+use std::env::consts::DLL_SUFFIX;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -16,6 +17,7 @@ variable DURAMEN names the program to test; without it, an optimized one is buil
 
   python      kcat and three clients for Python, faults, imports, security and the console;
               needs kcat, curl, openssl, and grpcurl or Go; the console needs Chromium and npm
+  python-sdk  installs the Python SDK, and kills processes while its examples run
   java        Kafka's own client; needs Maven
   spring      Spring AMQP; needs Maven
   rabbitmq    the tests of amqp091-go and kombu, and Celery 5.6; needs Go, unshare and ip
@@ -36,7 +38,7 @@ variable DURAMEN names the program to test; without it, an optimized one is buil
   deploy      packages, image, compose file, chart, systemd unit and alerts; runs only if named;
               needs root on Debian, helm or micromamba, and a static program";
 
-const ALL: &str = "python,java,spring,rabbitmq,clouds,go,node,pubsub-node,sqs-azure,tools,frameworks,changelog,rdkafka,librdkafka";
+const ALL: &str = "python,python-sdk,java,spring,rabbitmq,clouds,go,node,pubsub-node,sqs-azure,tools,frameworks,changelog,rdkafka,librdkafka";
 
 /// Runs the chosen suites, even if one of them fails. Returns whether all passed.
 pub(crate) fn run(root: &Path, arguments: &[String]) -> bool {
@@ -52,6 +54,11 @@ pub(crate) fn run(root: &Path, arguments: &[String]) -> bool {
     for (name, (mut install, mut test)) in suites {
         say(&format!("==> {name}"));
         test.args(arguments.iter().skip(1)).env("DURAMEN", &program);
+        if name == "python" {
+            let mut extension = cargo_command(root);
+            extension.args(["build", "--locked", "--quiet", "--package", "duramen-python"]);
+            install.push(extension);
+        }
         let passed = install.iter_mut().all(succeeds) && succeeds(&mut test);
         say(&format!("    {name} {}", if passed { "passed" } else { "FAILED" }));
         all_passed &= passed;
@@ -96,9 +103,15 @@ fn suite(root: &Path, name: &str) -> Option<(Vec<Command>, Command)> {
         (install, command("", &python, arguments))
     };
     Some(match name {
-        "python" => python(
-            "-m pytest -q -rsfE --ignore=tools --ignore=deploy --ignore=frameworks --ignore=changelog",
-        ),
+        "python" => {
+            let (install, mut test) = python(
+                "-m pytest -q -rsfE --ignore=tools --ignore=deploy --ignore=frameworks --ignore=changelog",
+            );
+            let extension = target_dir(root).join(format!("debug/libduramen_python{DLL_SUFFIX}"));
+            test.arg("--ignore=python-sdk").env("DURAMEN_EXTENSION", extension);
+            (install, test)
+        }
+        "python-sdk" => python("-m pytest -q -s --confcutdir=. python-sdk"),
         "changelog" => python("-m pytest -q -s changelog"),
         "frameworks" => python("-m pytest -q --confcutdir=. frameworks"),
         "tools" => python("-m pytest -q --confcutdir=. tools"),

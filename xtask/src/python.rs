@@ -29,7 +29,7 @@ pub(crate) fn environment(root: &Path, name: &str, requirements: &str) -> (PathB
 
 /// Lints all files that are not exempt, and checks the types of those that are not tests.
 pub(crate) fn check(root: &Path) -> bool {
-    let Some(mut all) = git_lines(root, "ls-files --cached --others --exclude-standard *.py")
+    let Some(mut all) = git_lines(root, "ls-files --cached --others --exclude-standard *.py *.pyi")
     else {
         return false;
     };

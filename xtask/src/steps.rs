@@ -35,7 +35,8 @@ pub(crate) const CHECK: [Step; 4] = [
     Step("tests and lints", Work::Together(&[&[RUST_TESTS], &[CLIENT_TESTS], &LINTS, &SIDE_LINTS])),
 ];
 
-const BUILD: Step = Step("build", Work::Cargo("test --locked --workspace --tests --no-run"));
+/// `--lib` adds the extension module of the Python SDK, with the same features as the tests.
+const BUILD: Step = Step("build", Work::Cargo("build --locked --workspace --tests --lib"));
 const RUST_TESTS: Step = Step("tests", Work::Call(testing::without_examples));
 const CLIENT_TESTS: Step = Step("clients and console", Work::Call(compat::in_check));
 
