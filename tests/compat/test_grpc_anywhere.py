@@ -22,7 +22,7 @@ class Stream:
         services = importlib.import_module(f"duramen.v1.{service.lower()}_pb2_grpc")
         described = messages.DESCRIPTOR.services_by_name[f"{service}Service"].methods_by_name[method]
         self.request, self.requests = getattr(messages, described.input_type.name), queue.Queue()
-        self.channel = grpc.insecure_channel(server)
+        self.channel = grpc.insecure_channel(server, [("grpc.max_receive_message_length", -1)])
         start = getattr(getattr(services, f"{service}ServiceStub")(self.channel), method)
         self.responses = start(iter(self.requests.get, None), timeout=90, metadata=metadata)
 
@@ -174,9 +174,30 @@ def test_commit_from_before_a_reset_does_not_undo_it_and_deleted_records_are_ski
     assert offsets(stale) == [8, 9]
     call(servers[0], "Admin", "DeleteRecords", topic=name, before=3)
     call(servers[0], "Group", "ResetOffsets", group=name, offsets=[{"partition": {"topic": name}, "offset": 1}])
-    assert offsets(stream.send(commit=stale.id).next()) == [3, 4]
+    again = stream.send(commit=stale.id).next()
+    assert (offsets(again), again.deleted_offsets) == ([3, 4], 2)
     stream.close()
     assert described(servers[0], name).partitions[0].committed.offset == 1
+
+
+def test_consume_delivers_a_large_record_beside_a_partition_that_is_past_its_end(servers, name):
+    call(servers[0], "Admin", "CreateTopic", name=name, partitions=2, config={"max.message.bytes": "16MiB"})
+    call(servers[0], "Log", "Produce", topic=name, records={"records": [{"value": bytes(9 << 20)}]})
+    call(servers[0], "Group", "ResetOffsets", group=name, offsets=[{"partition": {"topic": name, "partition": 1}, "offset": 7}])
+    stream = consume(servers[0], name)
+    assert len(stream.next().records[0].value) == 9 << 20
+    assert stream.close() == []
+
+
+def test_stream_at_a_leader_still_learns_that_it_has_moved(cluster, servers, name):
+    if len(servers) < 3:
+        pytest.skip("needs three nodes")
+    fill(servers[0], name, 1, partitions=1)
+    old = wait_for(lambda: call(servers[0], "Admin", "DescribeTopic", name=name).topic.partitions[0].leader)
+    stream, records = Stream(cluster.nodes[old]["grpc"], "Log", "ProduceStream"), {"records": [{"value": b"v"}]}
+    assert stream.send(topic=name, records=records).next().ack.base_offset == 1
+    call(servers[0], "Admin", "MoveLeader", topic=name, to=old % 3 + 1)
+    assert wait_for(lambda: stream.send(topic=name, records=records).next().error.leader.id) == old % 3 + 1
 
 
 def test_consume_names_the_mistakes_of_its_client(servers, name):

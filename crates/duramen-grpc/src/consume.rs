@@ -83,6 +83,7 @@ async fn serve(
     out: mpsc::Sender<Response>,
 ) -> Result<(), Status> {
     let start = match requests.message().await?.and_then(|it| it.request) {
+        _ if client.broker.housekeeping().is_stopping() => Err(BrokerError::ShuttingDown),
         Some(Request::Start(start)) => {
             require_level(&client.broker).and_then(|()| Start::check(client, start))
         }
@@ -147,6 +148,12 @@ impl Consumer<'_> {
         readings: &mut Readings<'a>,
     ) -> Result<(), Status> {
         let mut commits = pin!(self.take_commits(requests));
+        // The member leaves while this node can still reach the coordinator.
+        let mut stopping = pin!(async {
+            while !self.client.broker.housekeeping().is_stopping() {
+                tokio::time::sleep(limits::ROUTING_RETRY).await;
+            }
+        });
         let mut assignments = self.membership.assignments();
         // The epoch that waits for its revoked partitions to stop.
         let mut revocation = None;
@@ -155,6 +162,7 @@ impl Consumer<'_> {
                 biased;
                 ended = &mut commits => return ended,
                 () = self.out.closed() => return Ok(()),
+                () = &mut stopping => return Err(status(&BrokerError::ShuttingDown)),
                 Ok(()) = assignments.changed() => {
                     let assignment = assignments.borrow_and_update().clone();
                     revocation = (!assignment.revoked.is_empty()).then_some(assignment.epoch);

@@ -179,7 +179,8 @@ impl Fetching {
         let position = translate::position(self.start.position)?;
         let name = partition_name(&self.start)?;
         // Only the leader knows the current offset of any other position.
-        let rack = if matches!(position, Position::Offset(_)) { &*self.start.rack } else { "" };
+        let rack = &std::mem::take(&mut self.start.rack);
+        let rack = if matches!(position, Position::Offset(_)) { rack } else { "" };
         let mut reader = match broker.log().reader_in_rack(session, &name, rack).await {
             Err(error) if self.is_routed && is_elsewhere(&error) => None,
             opened => Some(opened?),
@@ -188,7 +189,6 @@ impl Fetching {
             drop(self.out.send(Ok(referral(self.start.partition, error::node(node)))).await);
             return Ok(());
         }
-        // Plain records have no checksum.
         let mut offset = self.locate(broker, session, (&name, position), reader.as_mut()).await?;
         let mut last_sent = None;
         let mut open = true;
@@ -346,6 +346,7 @@ impl Fetching {
         let Some(reader) = reader else {
             return Ok(broker.log().locate_anywhere(session, start, Duration::ZERO).await?.0);
         };
+        // Plain records have no checksum.
         reader.set_verified_by_client(self.start.format() != v1::FetchFormat::Records);
         Ok(reader.locate(start.1).await?.offset)
     }

@@ -116,3 +116,7 @@ pub(crate) const CONSUME_WAIT: Duration = Duration::from_secs(5);
 
 /// How long an ending Consume stream may take to store its commits, and then to leave.
 pub(crate) const CONSUME_CLOSE: Duration = Duration::from_secs(5);
+
+/// How long a Consume stream keeps undelivered records for a busy client. It then fetches them again,
+/// so that its connection does not count as stalled.
+pub(crate) const CONSUME_HOLD: Duration = Duration::from_secs(1);

@@ -1,6 +1,6 @@
 //! Producing over gRPC, with a unary call or a stream with many requests in flight.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 use std::time::Duration;
@@ -100,6 +100,7 @@ async fn serve(
     let requests = paced(&broker, &session, requests);
     // Later requests wait for a forwarded one, so that they cannot overtake it.
     let mut forwarded = FuturesUnordered::new();
+    let mut routing = is_routed.then(Routing::default);
     tokio::pin!(stopping, ended, requests);
     while open || !waiting.is_empty() || !forwarded.is_empty() {
         let room = open && forwarded.is_empty() && waiting.len() < limits::STREAM_REQUESTS_MAX;
@@ -120,7 +121,9 @@ async fn serve(
             () = &mut stopping, if open => open = false,
             error = &mut ended, if open => (open, last_error) = (false, Some(error)),
             request = requests.try_next(), if room => match request {
-                Ok(Some((request, Ok(())))) if is_routed && is_led_elsewhere(&broker, &request) => {
+                Ok(Some((request, Ok(()))))
+                    if routing.as_mut().is_some_and(|it| it.forwards(&broker, &request)) =>
+                {
                     forwarded.push(forward(&broker, &session, request));
                 }
                 Ok(Some((request, admitted))) => {
@@ -160,10 +163,23 @@ async fn serve(
     }
 }
 
-fn is_led_elsewhere(broker: &Broker, request: &v1::ProduceRequest) -> bool {
-    let partition = PartitionId::new(request.partition);
-    translate::topic_id(&request.topic_id)
-        .is_ok_and(|id| broker.log().is_led_elsewhere(&request.topic, id, partition))
+/// The partitions that a stream has written at this node. They are never forwarded, so a client that
+/// looks for leaders learns of a change, and no request overtakes one that the change has failed.
+#[derive(Default)]
+struct Routing(BTreeSet<u64>);
+
+impl Routing {
+    fn forwards(&mut self, broker: &Broker, request: &v1::ProduceRequest) -> bool {
+        let (key, partition) =
+            (Refusals::partition_key(request), PartitionId::new(request.partition));
+        let is_elsewhere = |id| broker.log().is_led_elsewhere(&request.topic, id, partition);
+        let forwards = !self.0.contains(&key)
+            && translate::topic_id(&request.topic_id).is_ok_and(is_elsewhere);
+        if !forwards && self.0.len() < limits::STREAM_REFUSED_MAX {
+            self.0.insert(key);
+        }
+        forwards
+    }
 }
 
 async fn forward(

@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use duramen_broker::{BrokerError, ErrorCode, Position};
 use duramen_env::panics::lock;
-use duramen_net::Charge;
 use duramen_net::grpc::Charged;
+use duramen_net::{Account, Charge};
 use duramen_proto::v1;
 use duramen_types::{ErrorKind, Offset};
 use tokio::sync::{SemaphorePermit, oneshot, watch};
@@ -64,7 +64,8 @@ impl Reading<'_> {
     }
 
     async fn read(&self, committed: Option<u64>, position: Position) -> Result<(), End> {
-        let mut charge = self.consumer.client.account.empty();
+        // A large record needs a connection that holds no other memory.
+        let mut charge = Account::open(self.consumer.client.broker.client_memory()).empty();
         if !charge.resize(limits::CONSUMED_PARTITION_BYTES) {
             return Err(BrokerError::Overloaded.into());
         }
@@ -77,20 +78,40 @@ impl Reading<'_> {
             }
         };
         loop {
-            let (_turn, Charged { message, charge }) =
-                self.persist(|| Box::pin(self.fetch(offset))).await?;
-            let mut records = match message.data {
-                Some(v1::fetch_response::Data::Records(list)) => list.records.into_iter(),
-                _ => Vec::new().into_iter(),
-            };
-            while offset < message.next_offset {
-                let part: Vec<_> = records.by_ref().take(self.consumer.start.records_max).collect();
-                if !part.is_empty() {
-                    self.deliver(part, charge.clone()).await?;
+            let (_turn, fetched) = self.persist(|| Box::pin(self.fetch(offset))).await?;
+            offset = self.deliver_all(fetched, offset).await?;
+        }
+    }
+
+    /// Delivers and commits fetched records in parts. Returns the next offset to fetch.
+    async fn deliver_all(
+        &self,
+        Charged { message, mut charge }: ChargedFetch,
+        from: u64,
+    ) -> Result<u64, End> {
+        let mut deleted = message.start_offset.saturating_sub(from);
+        let mut rest = match message.data {
+            Some(v1::fetch_response::Data::Records(list)) => list.records.into_iter(),
+            _ => Vec::new().into_iter(),
+        };
+        loop {
+            let part: Vec<_> = rest.by_ref().take(self.consumer.start.records_max).collect();
+            let next = rest.as_slice().first().map_or(message.next_offset, |it| it.offset);
+            if !part.is_empty() {
+                let share = if rest.len() == 0 { charge.take() } else { charge.clone() };
+                let mut delivering =
+                    std::pin::pin!(self.deliver(part, std::mem::take(&mut deleted), share));
+                match timeout(limits::CONSUME_HOLD, &mut delivering).await {
+                    Ok(processed) => processed?,
+                    Err(_) => {
+                        (rest, charge) = Default::default();
+                        delivering.await?;
+                    }
                 }
-                offset = self
-                    .commit(records.as_slice().first().map_or(message.next_offset, |it| it.offset))
-                    .await?;
+            }
+            self.commit(next).await?;
+            if rest.len() == 0 {
+                return Ok(next);
             }
         }
     }
@@ -157,12 +178,12 @@ impl Reading<'_> {
             };
             let is_changing = matches!(
                 error.code(),
-                ErrorCode::UnknownTopic | ErrorCode::UnknownTopicId | ErrorCode::UnknownPartition
+                ErrorCode::UnknownTopic
+                    | ErrorCode::UnknownTopicId
+                    | ErrorCode::UnknownPartition
+                    | ErrorCode::OffsetOutOfRange
             );
-            if !(is_changing
-                || is_trimmed(&error)
-                || matches!(error.kind(), ErrorKind::Retry | ErrorKind::Corrupt))
-            {
+            if !(is_changing || matches!(error.kind(), ErrorKind::Retry | ErrorKind::Corrupt)) {
                 return Err(error.into());
             }
             self.unless_stopped(sleep(error.retry_after().max(limits::ROUTING_RETRY))).await?;
@@ -182,6 +203,7 @@ impl Reading<'_> {
     async fn deliver(
         &self,
         records: Vec<v1::Record>,
+        deleted_offsets: u64,
         charge: Option<Arc<Charge>>,
     ) -> Result<(), End> {
         let Consumer { membership, start, open, out, .. } = self.consumer;
@@ -196,7 +218,7 @@ impl Reading<'_> {
         };
         let (topic, partition) = (self.partition.topic.clone(), self.partition.partition);
         place.send(Charged {
-            message: v1::ConsumeResponse { id, topic, partition, records },
+            message: v1::ConsumeResponse { id, topic, partition, records, deleted_offsets },
             charge,
         });
         let late = |_| {

@@ -2309,6 +2309,8 @@ pub mod log_service_client {
         /// Like Produce, for high throughput: a stream with many requests in flight, to any partitions.
         /// Responses arrive as requests finish, in order within each partition, and are matched by
         /// `correlation_id`. Requests for partitions that another node leads are passed on one at a time.
+        /// If the node loses a partition that this stream has written to, it answers NOT_LEADER: open a
+        /// new stream, at any node.
         pub async fn produce_stream(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::ProduceRequest>,
@@ -2472,7 +2474,8 @@ pub struct ConsumeStart {
     #[prost(uint32, tag = "5")]
     pub max_records: u32,
     /// If a response has no commit after this long, the member leaves and the stream ends with
-    /// DEADLINE_EXCEEDED. From 1,000 to 3,000,000; 0 means 300,000.
+    /// DEADLINE_EXCEEDED. A client that works on one response at a time needs the time of four.
+    /// From 1,000 to 3,000,000; 0 means 300,000.
     #[prost(uint32, tag = "6")]
     pub max_processing_ms: u32,
     /// The name of the program, for display.
@@ -2491,6 +2494,9 @@ pub struct ConsumeResponse {
     /// At least one, in the order of their offsets.
     #[prost(message, repeated, tag = "4")]
     pub records: ::prost::alloc::vec::Vec<Record>,
+    /// The number of offsets before these records that were deleted before the group read them.
+    #[prost(uint64, tag = "5")]
+    pub deleted_offsets: u64,
 }
 /// Generated client implementations.
 pub mod consumer_service_client {

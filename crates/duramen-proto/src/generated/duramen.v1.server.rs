@@ -1728,6 +1728,8 @@ pub mod log_service_server {
         /// Like Produce, for high throughput: a stream with many requests in flight, to any partitions.
         /// Responses arrive as requests finish, in order within each partition, and are matched by
         /// `correlation_id`. Requests for partitions that another node leads are passed on one at a time.
+        /// If the node loses a partition that this stream has written to, it answers NOT_LEADER: open a
+        /// new stream, at any node.
         async fn produce_stream(
             &self,
             request: tonic::Request<tonic::Streaming<crate::v1::ProduceRequest>>,
