@@ -339,6 +339,13 @@ def test_examples_of_the_page_run(cluster):
                 assert process.stdout.readline() == "b'ada' b'a book'\n"
 
 
+def test_generated_code_imports_beside_the_package(cluster, tmp_path):
+    (tmp_path / "duramen/v1").mkdir(parents=True)
+    (tmp_path / "duramen/v1/queue_pb2.py").touch()
+    with running(cluster, "-c", "from duramen.v1 import queue_pb2; from duramen import connect", cwd=tmp_path) as process:
+        assert process.communicate() == ("", "")
+
+
 def test_stubs_match_the_extension(cluster, tmp_path):
     with running(cluster, "-m", "mypy.stubtest", "duramen._native", cwd=tmp_path) as process:
         printed = process.communicate()
