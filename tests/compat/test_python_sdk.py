@@ -89,7 +89,7 @@ def test_group_commits_only_finished_records(client, topic):
     with client.group_consumer(topic, topic) as consumer:
         earlier = iter(consumer)
         assert numbers(earlier, 2) == [3, 4]
-        assert numbers(next(consumer.batches(2)))[0] == 4
+        assert numbers(next(iter(consumer.batches(2))))[0] == 4
         with pytest.raises(duramen.ClosedError, match="earlier loop"):
             next(earlier)
         assert numbers(consumer, 2) == [4, 5]
@@ -108,6 +108,20 @@ def test_group_commits_only_finished_batches(client, topic):
         next(batch for batch in consumer.batches(4) if batch[-1].offset == 9)
         consumer.done()
     assert committed(client, topic) == 10
+
+
+def test_second_loop_over_the_same_records_repeats_the_unfinished_one(cluster, client, topic):
+    with client.group_consumer(topic, topic) as consumer:
+        records = consumer.records()
+        assert numbers(records, 1) == numbers(records, 1) == [0]
+
+    async def main():
+        async with duramen.aio.connect(cluster.grpc) as client, client.group_consumer(topic, topic) as consumer:
+            batches = consumer.batches(1)
+            assert [numbers(await anext(aiter(batches))) for _ in range(2)] == [[0], [0]]
+
+    asyncio.run(main())
+    assert committed(client, topic) == 0
 
 
 def test_close_from_another_thread_ends_the_loop(client, topic):
@@ -275,7 +289,7 @@ def test_async_pipeline_and_worker(cluster, topic, empty):
         client = await duramen.aio.connect(cluster.grpc)
         async with client.pipeline(topic, topic) as pipeline:
             assert await pipeline.commit([duramen.Output(empty, (await anext(aiter(pipeline)))[0].value)])
-        assert numbers(await anext((await client.consumer(empty)).batches())) == [0]
+        assert numbers(await anext(aiter((await client.consumer(empty)).batches()))) == [0]
         async with client.worker(topic, concurrency=3) as worker:
             task = asyncio.create_task(worker.run(hang))
             await started.wait()

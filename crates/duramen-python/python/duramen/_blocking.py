@@ -2,11 +2,11 @@
 
 import inspect
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime
 
 from . import _native
-from ._common import Data, GroupConsumerBase, Handle, Headers, ProducerBase, Seconds, T, WorkerBase, retry
+from ._common import Data, GroupConsumerBase, Handle, Headers, Loops, ProducerBase, Seconds, T, WorkerBase, retry
 from ._native import Delivery, Message, Outcome, Record, WorkCounts
 from ._wait import Resource, constructor, method, opener, wait
 
@@ -30,15 +30,15 @@ class Consumer(Resource[_native.Consumer]):
     """Returns the records of each partition in order, to one loop at a time. Closing it ends the loop."""
 
     def __iter__(self) -> Iterator[Record]:
-        return self.records()
+        return iter(self.records())
 
-    def records(self, *, timeout: Seconds | None = None) -> Iterator[Record]:
+    def records(self, *, timeout: Seconds | None = None) -> Iterable[Record]:
         """Iterates until no record has arrived for `timeout`."""
-        return self._loop(self._native.next, self._native.begin(1, timeout))
+        return Loops(lambda: self._loop(self._native.next, self._native.begin(1, timeout)))
 
-    def batches(self, max_records: int = 500, *, timeout: Seconds | None = None) -> Iterator[list[Record]]:
+    def batches(self, max_records: int = 500, *, timeout: Seconds | None = None) -> Iterable[list[Record]]:
         """Like `records`, with lists of the records that are available at once."""
-        return self._loop(self._native.next_batch, self._native.begin(max_records, timeout))
+        return Loops(lambda: self._loop(self._native.next_batch, self._native.begin(max_records, timeout)))
 
     def _loop(self, take: Callable[[int], T | None], number: int) -> Iterator[T]:
         while True:

@@ -4,7 +4,7 @@ import logging
 import os
 import warnings
 import weakref
-from collections.abc import Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
 from typing import Generic, Literal, ParamSpec, Protocol, TypeAlias, TypeVar
 
@@ -35,6 +35,26 @@ class Handle(Generic[N]):
         if type(native).__module__ != _native.__name__:
             raise TypeError(f"{type(self).__name__} cannot be created directly; start with connect()")
         self._native = native
+
+
+class Loops(Generic[T]):
+    """Begins a loop for each `for`. Resuming an iterator after an exception would count the failed record as processed."""
+
+    def __init__(self, begin: Callable[[], Iterator[T]]) -> None:
+        self._begin = begin
+
+    def __iter__(self) -> Iterator[T]:
+        return self._begin()
+
+
+class AsyncLoops(Generic[T]):
+    """Like `Loops`, for `async for`."""
+
+    def __init__(self, begin: Callable[[], AsyncIterator[T]]) -> None:
+        self._begin = begin
+
+    def __aiter__(self) -> AsyncIterator[T]:
+        return self._begin()
 
 
 class ProducerBase(Handle[_native.Producer]):

@@ -2,11 +2,11 @@
 
 import asyncio
 import inspect
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable
 from datetime import datetime
 
 from . import _native
-from ._common import Data, GroupConsumerBase, Handle, Headers, ProducerBase, Seconds, T, WorkerBase, retry
+from ._common import AsyncLoops, Data, GroupConsumerBase, Handle, Headers, ProducerBase, Seconds, T, WorkerBase, retry
 from ._native import Delivery, Message, Outcome, Record, WorkCounts
 from ._wait_async import Resource, constructor, method, opener, wait
 
@@ -60,15 +60,15 @@ class Consumer(Resource[_native.Consumer]):
     """Returns the records of each partition in order, to one loop at a time. Closing it ends the loop."""
 
     def __aiter__(self) -> AsyncIterator[Record]:
-        return self.records()
+        return aiter(self.records())
 
-    def records(self, *, timeout: Seconds | None = None) -> AsyncIterator[Record]:
+    def records(self, *, timeout: Seconds | None = None) -> AsyncIterable[Record]:
         """Iterates until no record has arrived for `timeout`."""
-        return _Loop(self._native, self._native.next, 1, timeout)
+        return AsyncLoops(lambda: _Loop(self._native, self._native.next, 1, timeout))
 
-    def batches(self, max_records: int = 500, *, timeout: Seconds | None = None) -> AsyncIterator[list[Record]]:
+    def batches(self, max_records: int = 500, *, timeout: Seconds | None = None) -> AsyncIterable[list[Record]]:
         """Like `records`, with lists of the records that are available at once."""
-        return _Loop(self._native, self._native.next_batch, max_records, timeout)
+        return AsyncLoops(lambda: _Loop(self._native, self._native.next_batch, max_records, timeout))
 
 
 class GroupConsumer(Consumer, GroupConsumerBase):
