@@ -138,11 +138,22 @@ def test_pipeline_repeats_an_uncommitted_batch(client, topic, empty):
         with pytest.raises(duramen.InvalidError, match="must be committed"):
             list(pipeline)
         for batch in pipeline:
-            assert pipeline.commit(duramen.Output(empty, record.value) for record in batch)
+            assert pipeline.commit(batch, (duramen.Output(empty, record.value) for record in batch))
             if batch[-1].offset == 9:
                 break
     assert numbers(client.consumer(empty), 10) == list(range(10))
     assert committed(client, topic) == 10
+
+
+def test_pipeline_rejects_the_batch_of_an_earlier_loop(client, topic):
+    with client.pipeline(topic, topic, max_records=1) as pipeline:
+        stale, batches = next(iter(pipeline)), iter(pipeline)
+        assert pipeline.commit(next(batches), [])
+        current = next(batches)
+        with pytest.raises(duramen.InvalidError, match="batch must be"):
+            pipeline.commit(stale, [])
+        assert committed(client, topic) == 1
+        assert pipeline.commit(current, [])
 
 
 def test_worker_retries_rejects_and_stores_outputs(client, topic, empty, caplog):
@@ -288,7 +299,8 @@ def test_async_pipeline_and_worker(cluster, topic, empty):
 
         client = await duramen.aio.connect(cluster.grpc)
         async with client.pipeline(topic, topic) as pipeline:
-            assert await pipeline.commit([duramen.Output(empty, (await anext(aiter(pipeline)))[0].value)])
+            batch = await anext(aiter(pipeline))
+            assert await pipeline.commit(batch, [duramen.Output(empty, batch[0].value)])
         assert numbers(await anext(aiter((await client.consumer(empty)).batches()))) == [0]
         async with client.worker(topic, concurrency=3) as worker:
             task = asyncio.create_task(worker.run(hang))

@@ -9,6 +9,7 @@ use duramen_env::panics::lock;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared as SharedFuture};
 use pyo3::prelude::*;
+use pyo3::types::PyList;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::arguments::{Any, read};
@@ -29,7 +30,7 @@ pub(crate) struct Pipeline(Local<Arc<Shared>>);
 struct Shared {
     batches: tokio::sync::Mutex<mpsc::Receiver<Batch>>,
     /// The batch that Python is processing.
-    current: Mutex<Option<Commit>>,
+    current: Mutex<Option<(Py<PyList>, Commit)>>,
     closed: watch::Sender<bool>,
     ended: SharedFuture<BoxFuture<'static, Result<(), ClientError>>>,
 }
@@ -86,21 +87,26 @@ impl Pipeline {
         Ok(Call::inline(async move {
             let next = async { shared.batches.lock().await.recv().await };
             let batch = tokio::time::timeout(timeout, next).await.ok().flatten();
-            let (records, commit) = batch.filter(|_| !*shared.closed.borrow()).transpose()?.unzip();
-            *lock(&shared.current) = commit;
-            Ok(records)
+            let batch = batch.filter(|_| !*shared.closed.borrow()).transpose()?;
+            let Some((records, commit)) = batch else { return Ok(None) };
+            Python::attach(|py| {
+                let records = PyList::new(py, records).map_err(|_| ABORTED)?.unbind();
+                *lock(&shared.current) = Some((records.clone_ref(py), commit));
+                Ok(Some(records))
+            })
         }))
     }
 
-    /// Stores the outputs and commits the current batch: both or neither. Returns `False` if the
+    /// Stores the outputs and commits the batch: both or neither. Returns `False` if the
     /// member has lost a partition. The group then continues at its committed offsets.
-    fn commit(&self, outputs: &Any<'_>) -> PyResult<Call> {
+    fn commit(&self, batch: &Any<'_>, outputs: &Any<'_>) -> PyResult<Call> {
         let (shared, outputs) = (self.0.get()?, read("outputs", outputs)?);
         if *shared.closed.borrow() {
             return Err(convert(CLOSED));
         }
-        let commit = lock(&shared.current).take();
-        let commit = commit.ok_or_else(|| invalid("commit", "be called once for each batch"))?;
+        let current = lock(&shared.current).take_if(|(records, _)| batch.is(&*records));
+        let rule = "be the list that the pipeline returned last, and be committed only once";
+        let (_, commit) = current.ok_or_else(|| invalid("batch", rule))?;
         let (sender, result) = oneshot::channel();
         drop(commit.send((outputs, sender)));
         let unknown = ClientError::UnknownOutcome { what: "the commit", source: None };

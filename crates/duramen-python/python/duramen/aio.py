@@ -78,7 +78,7 @@ class GroupConsumer(Consumer, GroupConsumerBase):
 
 
 class Pipeline(Resource[_native.Pipeline]):
-    """A member of a group that returns batches. Call `commit` with the outputs of each."""
+    """A member of a group that returns batches. Call `commit` with each batch and its outputs."""
 
     def __aiter__(self) -> AsyncIterator[list[Record]]:
         return self.batches()
