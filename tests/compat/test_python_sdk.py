@@ -4,6 +4,7 @@ import asyncio
 import itertools
 import signal
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
@@ -172,6 +173,22 @@ def test_worker_retries_rejects_and_stores_outputs(client, topic, empty, caplog)
     assert "KeyError: 'missing'" in caplog.text
     assert sorted(numbers(client.consumer(empty), 9)) == list(range(9))
     assert client.admin.describe_queue(topic).dead == client.admin.redrive_queue(topic) == 1
+
+
+def test_slow_handler_fails_only_its_own_attempt(client, topic):
+    attempts = {}
+
+    def handle(message):
+        if (message.offset, message.attempt) == (0, 1):
+            time.sleep(2)
+            return
+        attempts[message.offset] = message.attempt
+        if len(attempts) == 10:
+            worker.stop()
+
+    with client.worker(topic, handler_timeout=0.5) as worker:
+        worker.run(handle)
+    assert attempts == dict.fromkeys(range(10), 1) | {0: 2}
 
 
 def test_stopped_worker_releases_its_messages(client, topic):

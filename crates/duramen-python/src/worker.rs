@@ -10,6 +10,7 @@ use futures::future::{BoxFuture, Shared as SharedFuture};
 use futures::{FutureExt, TryFutureExt};
 use pyo3::prelude::*;
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::timeout;
 
 use crate::arguments::{Any, read, wrong_type};
 use crate::call::{ABORTED, Call, NONE};
@@ -23,10 +24,30 @@ pub(crate) struct Worker(Local<Arc<Shared>>);
 
 struct Shared {
     concurrency: usize,
-    /// The messages to handle. Dropping a sender releases its message.
-    messages: tokio::sync::Mutex<mpsc::Receiver<(sdk::Message, oneshot::Sender<Settled>)>>,
+    messages: tokio::sync::Mutex<mpsc::Receiver<Offer>>,
     stopped: watch::Sender<bool>,
     ended: SharedFuture<BoxFuture<'static, Result<sdk::WorkCounts, ClientError>>>,
+}
+
+/// A message that waits for a Python handler. Dropping it releases the message.
+struct Offer {
+    message: sdk::Message,
+    started: oneshot::Sender<()>,
+    reply: oneshot::Sender<Settled>,
+}
+
+/// Passes a message to Python. Waiting for a free handler does not count as a failure.
+async fn offer(offers: mpsc::Sender<Offer>, message: sdk::Message, limit: Duration) -> Settled {
+    let ((started, start), (reply, outcome)) = (oneshot::channel(), oneshot::channel());
+    let start = async {
+        drop(offers.send(Offer { message, started, reply }).await);
+        start.await
+    };
+    let Ok(Ok(())) = timeout(limit, start).await else { return Settled::release() };
+    match timeout(limit, outcome).await {
+        Ok(outcome) => outcome.unwrap_or_else(|_| Settled::release()),
+        Err(_) => Settled::retry("the handler timed out"),
+    }
 }
 
 impl Worker {
@@ -37,13 +58,11 @@ impl Worker {
     ) -> Result<Self, ClientError> {
         let concurrency = options.concurrency;
         let (sender, messages) = mpsc::channel(concurrency.max(1));
-        let worker = queue.work(options, move |message| {
-            let (sender, (reply, outcome)) = (sender.clone(), oneshot::channel());
-            async move {
-                drop(sender.send((message, reply)).await);
-                Ok(outcome.await.unwrap_or_else(|_| Settled::release()))
-            }
-        })?;
+        // `offer` waits up to twice for the limit, and has to end before the worker cancels it.
+        let limit = options.handler_timeout;
+        let options = options.handler_timeout(limit * 3);
+        let worker =
+            queue.work(options, move |message| offer(sender.clone(), message, limit).map(Ok))?;
         let (stopped, mut stopping) = watch::channel(false);
         let task = Tasks::real().request("python-worker", async move {
             tokio::select! {
@@ -68,8 +87,8 @@ impl Shared {
     async fn next(self: Arc<Self>) -> Option<Attempt> {
         let mut messages = self.messages.lock().await;
         loop {
-            let (message, reply) = messages.recv().await?;
-            if !reply.is_closed() && !*self.stopped.borrow() {
+            let Offer { message, started, reply } = messages.recv().await?;
+            if !*self.stopped.borrow() && started.send(()).is_ok() {
                 return Some(Attempt { message, reply: Local::new(Mutex::new(Some(reply))) });
             }
         }
