@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 from conftest import Cluster
 from python_sdk import CRATE, ROOT, load, running
+from secured import GRPC, Servers
 
 duramen = load()
 DAY = datetime.now(UTC).replace(microsecond=123_000) - timedelta(days=1)
@@ -271,6 +272,18 @@ def test_tls_and_logins():
             duramen.connect(cluster.grpc, token_file=token)
     finally:
         cluster.stop()
+
+
+def test_login_by_certificate(tmp_path):
+    with Servers(tmp_path, 1) as servers:
+        servers.start_secured()
+        servers.run("certs create --client billing", login="")
+        servers.json("acl add --for billing --allow all --topic bills")
+        files = tmp_path / "certs/client-billing"
+        admin = duramen.connect(servers.addresses(GRPC), tls_ca=tmp_path / "ca.pem", tls_cert=files / "client.pem", tls_key=files / "client.key").admin
+        assert admin.create_topic("bills").name == "bills"
+        with pytest.raises(duramen.DeniedError):
+            admin.create_topic("wages")
 
 
 def test_cancelled_reads_lose_no_record(cluster, empty):
