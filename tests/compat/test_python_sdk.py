@@ -383,7 +383,7 @@ def test_fork_and_exit_with_open_objects(cluster, topic):
     assert "was not flushed" in errors and "Traceback" not in errors
 
 
-def test_examples_of_the_page_run(cluster):
+def test_examples_of_the_page_run(cluster, client):
     for name in ["produce", "consume", "replay", "work"]:
         example = CRATE / f"examples/{name}.py"
         assert f"```python\n{example.read_text()}```" in (ROOT / "docs/use/python.md").read_text()
@@ -393,6 +393,10 @@ def test_examples_of_the_page_run(cluster):
                 assert process.communicate("ada:a book\n") == ("", "")
             else:
                 assert process.stdout.readline() == "b'ada' b'a book'\n"
+    pipeline = (ROOT / "docs/use/python.md").read_text().split("```python")[-1].split("```")[0]
+    with running(cluster, "-c", f"{pipeline}            break\nimport asyncio; asyncio.run(write_invoices())") as process:
+        assert process.communicate(timeout=60) == ("", "")
+    assert [record.value for record in itertools.islice(client.consumer("invoices").records(timeout=30), 1)] == [b"a book"]
 
 
 def test_generated_code_imports_beside_the_package(cluster, tmp_path):
