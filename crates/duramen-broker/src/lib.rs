@@ -83,9 +83,9 @@ pub use log::traffic::Traffic;
 pub use options::{GroupOptions, StartOptions};
 pub use queues::own_topic::OwnedQueue;
 pub use queues::{
-    DeadLetterReport, Explained, JobRequest, MessageId, OutputTopic, PeekPage, PeekRequest,
-    QueueDefinition, QueueEdit, Queues, Receipt, ReceiveRequest, Received, Source, StartedJob,
-    hashed_id, random_id,
+    DeadLetterReport, Explained, HeldSession, JobRequest, MessageId, OutputTopic, PeekPage,
+    PeekRequest, QueueDefinition, QueueEdit, Queues, Receipt, ReceiveRequest, Received, Source,
+    StartedJob, hashed_id, random_id,
 };
 pub use schemas::{SchemaError, SchemaReader, Schemas};
 pub use series::Samples;

@@ -19,8 +19,10 @@ pub(crate) mod owners;
 pub(crate) mod permissions;
 mod receive;
 mod request;
+mod sessions;
 pub(crate) mod settle;
 pub(crate) mod shared;
+mod single;
 mod sources;
 mod view;
 
@@ -41,6 +43,7 @@ pub use self::jobs::{JobRequest, StartedJob};
 pub use self::lease::{ReceiveRequest, Received};
 pub use self::owners::DeadLetterReport;
 pub use self::receive::{hashed_id, random_id};
+pub use self::sessions::HeldSession;
 pub use self::settle::OutputTopic;
 pub use self::sources::{MessageId, Source};
 

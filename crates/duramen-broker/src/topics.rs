@@ -13,6 +13,7 @@ use duramen_metadata::{
     plan_add_partitions, plan_alter_topic, plan_create_topic, plan_delete_topic,
 };
 use duramen_node::{is_caught_up, wait_formed};
+use duramen_queue::keys::SESSIONS;
 use duramen_types::{
     FeatureLevel, MetadataIndex, NodeId, Offset, PartitionId, Term, TopicId, TopicPartition,
 };
@@ -194,6 +195,16 @@ impl Topics {
         let mut command = {
             let state = local.metadata().state();
             request.avoid = local.nodes_down(&state);
+            let mut readers = state
+                .topic(&request.name)
+                .into_iter()
+                .flat_map(|it| state.queues().of_topic(it.id));
+            if readers.any(|(_, queue)| SESSIONS.is(&queue.settings, &"on")) {
+                return Err(BrokerError::invalid(
+                    "topic",
+                    "has a queue with sessions, which needs one partition",
+                ));
+            }
             plan_add_partitions(&state, &request, &mut || local.env.random.next_u64())?
         };
         if let Command::AddPartitions(new) = &mut command

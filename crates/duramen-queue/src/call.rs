@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use duramen_record::PlainRecord;
 use duramen_types::{LedgerEntry, NodeId, Offset, Timestamp, TopicPartition};
 use serde::{Deserialize, Serialize};
@@ -12,6 +13,7 @@ use crate::format::{Job, JobAction, Selection};
 use crate::limits;
 use crate::policy::{LEASES, Start};
 use crate::report::{Counted, Explanation, Length, Page, Status, Summary};
+use crate::session_call::{SessionCall, SessionLock, SessionReply};
 
 /// Connects a reply with its call. The caller of the dispatcher chooses it.
 pub type Ticket = u64;
@@ -76,6 +78,14 @@ pub enum Call {
     Survey,
     /// Removes some of the messages before a start, and replays none. Returns [`Reply::Purged`].
     Skip(Start),
+    /// Locks or uses a session. This and all later calls need feature level 12.
+    Session(SessionCall),
+    /// Leases all of these deferred messages, or none. Returns [`Reply::Taken`].
+    Recall(Vec<Offset>, Option<SessionLock>),
+    /// Removes a message whose first delivery is not due yet. Returns [`Reply::Removed`].
+    Unschedule(Offset),
+    /// Counts those of the waiting messages that are deferred. Returns [`Reply::Counted`].
+    CountDeferred,
 }
 
 /// The result of a call.
@@ -119,6 +129,8 @@ pub enum Reply {
     Room(Length),
     /// The leased messages, and when each was first delivered.
     TakenWithTimes(Taken, Vec<Timestamp>),
+    /// The result of a call about sessions.
+    Session(SessionReply),
 }
 
 /// A worker's request for messages.
@@ -253,6 +265,20 @@ pub enum Outcome<D> {
     Resume(Duration),
     /// Like [`Self::DONE`], but counts only after the earlier messages of its series have ended.
     DoneInTurn,
+    /// Sets headers of the message in this queue, or removes those without a value, and returns it.
+    /// Needs feature level 12.
+    Return(Vec<(String, Option<Bytes>)>, Fate),
+}
+
+/// What becomes of a returned message.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Fate {
+    /// See [`Outcome::Retry`].
+    Retry,
+    /// See [`Outcome::Reject`].
+    Reject(String),
+    /// It stays in the queue, but only [`Call::Recall`] delivers it. This is no failure.
+    Defer,
 }
 
 /// A record that is sent if its message is settled.
@@ -329,6 +355,12 @@ impl<D> Outcome<D> {
                 records.map(PlainRecord::memory_bytes).sum()
             }
             Self::Retry { error, .. } | Self::Reject { error } => error.len(),
+            Self::Return(headers, fate) => {
+                let sizes = headers
+                    .iter()
+                    .map(|(name, value)| 64 + name.len() + value.as_ref().map_or(0, Bytes::len));
+                sizes.sum::<usize>() + if let Fate::Reject(error) = fate { error.len() } else { 0 }
+            }
             Self::Release | Self::Extend(_) | Self::Resume(_) | Self::DoneInTurn => 0,
         }
     }
@@ -358,7 +390,8 @@ impl Call {
     /// [`QueueError::Invalid`].
     pub fn check(&self) -> Result<(), QueueError> {
         match self {
-            Self::Discard { offsets, .. } => {
+            Self::Session(call) => call.check(),
+            Self::Discard { offsets, .. } | Self::Recall(offsets, _) => {
                 at_most("offsets", offsets.len(), limits::CALL_MESSAGES_MAX, "items")
             }
             Self::Take(take)
@@ -393,19 +426,20 @@ impl Call {
         match self {
             Self::Take(Take { wait, .. }) | Self::Watch(wait) | Self::Claim { wait, .. } => *wait,
             Self::Demand(demand) | Self::DemandWith(demand, _) => demand.take.wait,
+            Self::Session(call) => call.wait(),
             _ => Duration::ZERO,
         }
     }
 }
 
-fn at_most(field: &str, found: usize, max: usize, unit: &str) -> Result<(), QueueError> {
+pub(crate) fn at_most(field: &str, found: usize, max: usize, unit: &str) -> Result<(), QueueError> {
     if found <= max {
         return Ok(());
     }
     Err(QueueError::invalid(field, format!("must have at most {max} {unit}, not {found}")))
 }
 
-fn check_lease(lease: Option<Duration>) -> Result<(), QueueError> {
+pub(crate) fn check_lease(lease: Option<Duration>) -> Result<(), QueueError> {
     if lease.is_none_or(|lease| LEASES.contains(&lease)) {
         return Ok(());
     }

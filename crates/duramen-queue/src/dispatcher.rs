@@ -247,7 +247,7 @@ impl Queues {
             }
         }
         for (id, ledger) in std::mem::take(&mut self.inherited) {
-            round.open_messages -= ledger.messages.len();
+            round.open_messages -= ledger.load();
             round.write(Change::Delete(id));
         }
         if new.index.get() > self.newest.get() {

@@ -34,6 +34,20 @@ pub enum QueueError {
     /// The ledger has no room for the records before a message.
     #[error("the queue has too many open messages to reach offset {0}: process or drop some")]
     LedgerFull(Offset),
+    /// The caller does not hold the session. This and all later errors need feature level 12.
+    #[error("the lock of the session has expired or was released: accept the session again")]
+    SessionLost,
+    /// Another worker holds the session.
+    #[error("another worker holds the session")]
+    SessionLocked,
+    /// There is no room for another lock or state.
+    #[error(
+        "the queue has too many sessions or open messages: release sessions, or delete their states"
+    )]
+    TooManySessions,
+    /// A recall names a message that is not deferred.
+    #[error("the message at offset {0} is not deferred, or is leased")]
+    NotDeferred(Offset),
 }
 
 impl QueueError {
@@ -46,10 +60,13 @@ impl QueueError {
     pub const fn kind(&self) -> ErrorKind {
         match self {
             Self::Examining(_) => ErrorKind::Retry,
-            Self::UnknownLedger => ErrorKind::Fenced,
+            Self::UnknownLedger | Self::SessionLost => ErrorKind::Fenced,
             Self::UnknownSetting { .. }
             | Self::Invalid { .. }
             | Self::JobRunning
+            | Self::SessionLocked
+            | Self::TooManySessions
+            | Self::NotDeferred(_)
             | Self::LedgerFull(_) => ErrorKind::Invalid,
         }
     }

@@ -7,6 +7,7 @@
 use std::num::NonZeroU64;
 use std::ops::Range;
 
+use bytes::Bytes;
 use duramen_record::PlainRecord;
 use duramen_types::{
     LedgerEntry, LedgerId, MetadataIndex, Offset, ProducerId, Sequence, Timestamp, TopicPartition,
@@ -43,6 +44,24 @@ pub(crate) enum LedgerChange {
     Attached(Offset, AttachmentKind, Place),
     /// Names the only worker that receives messages. Needs feature level 9.
     Active(WorkerId),
+    /// Replaces the session with this hashed key. One without a lock and a state is removed. Needs
+    /// feature level 12.
+    Session(NonZeroU64, Box<Session>),
+}
+
+/// A key of a queue with sessions.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Session {
+    pub(crate) name: Vec<u8>,
+    pub(crate) lock: Option<Lock>,
+    /// When the state was stored, if there is one. It is an attachment with the key's hash as its offset.
+    pub(crate) state_at: Option<Timestamp>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Lock {
+    pub(crate) token: u64,
+    pub(crate) lease_ms: u32,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -140,6 +159,8 @@ pub(crate) enum State {
         at: Timestamp,
         needs_copy: bool,
     },
+    /// Delivered only by a recall, after which it returns to this state. Needs feature level 12.
+    Deferred,
 }
 
 /// Why a message is a dead letter.
@@ -231,12 +252,15 @@ pub(crate) enum Attachment {
     Record(StoredRecord),
     /// The last error that a worker reported.
     Error(String),
+    /// The state of a session. Needs feature level 12.
+    State(Bytes),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum AttachmentKind {
     Record,
     Error,
+    State,
 }
 
 impl Attachment {
@@ -244,6 +268,7 @@ impl Attachment {
         match self {
             Self::Record(_) => AttachmentKind::Record,
             Self::Error(_) => AttachmentKind::Error,
+            Self::State(_) => AttachmentKind::State,
         }
     }
 
@@ -252,6 +277,7 @@ impl Attachment {
         match self {
             Self::Record(stored) => stored.record.memory_bytes(),
             Self::Error(text) => text.len() + 32,
+            Self::State(state) => state.len() + 32,
         }
     }
 }

@@ -90,7 +90,10 @@ impl History {
             LedgerChange::Attach(offset, attachment) if offset == self.offset => {
                 match *attachment {
                     Attachment::Error(text) => Some(format!("error: {text}")),
-                    Attachment::Record(_) => Some("copied forward for retention".to_owned()),
+                    Attachment::Record(_) => {
+                        Some("copied forward for retention, or with new headers".to_owned())
+                    }
+                    Attachment::State(_) => None,
                 }
             }
             _ => None,
@@ -112,6 +115,7 @@ fn describe(old: &Message, new: &Message, worker: &str) -> Option<String> {
         (State::Leased { .. }, State::Ready) => "released".to_owned(),
         (State::Dead { .. }, State::Ready) => "redriven".to_owned(),
         (State::Dead { .. }, State::Dead { .. }) | (_, State::Ready) => return None,
+        (_, State::Deferred) => "deferred".to_owned(),
         (_, State::Dead { cause, .. }) => format!("dead: {}", cause.name()),
     })
 }

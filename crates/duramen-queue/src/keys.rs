@@ -83,6 +83,14 @@ pub const OF_LEVEL_NINE: [&str; 6] = [
     WORKER_TIMEOUT.name(),
 ];
 
+/// With `on`, a worker locks a key, and then gets all its messages.
+pub const SESSIONS: Key<&str> = key("sessions", "off", "off or on");
+/// With `strict`, nothing is settled after its lease, and no message is delivered alone.
+pub const LEASES: Key<&str> = key("leases", "lenient", "lenient or strict");
+
+/// The settings that need feature level 12.
+pub const OF_LEVEL_TWELVE: [&str; 2] = [SESSIONS.name(), LEASES.name()];
+
 impl<T: fmt::Display> Key<T> {
     /// Returns the key as users write it.
     #[must_use]

@@ -8,9 +8,11 @@ use duramen_types::{LedgerEntry, Offset};
 use serde::{Deserialize, Serialize};
 
 use crate::format::{
-    AttachmentKind, End, Job, LedgerChange, Message, Origin, Place, Run, WorkerId,
+    AttachmentKind, End, Job, LedgerChange, Message, Origin, Place, Run, State, WorkerId,
 };
+use crate::limits::SESSION_WEIGHT;
 use crate::offset_map::OffsetMap;
+use crate::sessions::Sessions;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Ledger {
@@ -24,9 +26,17 @@ pub(crate) struct Ledger {
     pub(crate) job: Option<Box<Job>>,
     /// The last active worker, if the queue has only one at a time.
     pub(crate) active: Option<WorkerId>,
+    /// The deferred messages, also while they are leased.
+    pub(crate) deferred: OffsetMap<()>,
+    pub(crate) sessions: Sessions,
 }
 
 impl Ledger {
+    /// The ledger's size in open messages.
+    pub(crate) fn load(&self) -> usize {
+        self.messages.len() + SESSION_WEIGHT * self.sessions.all.len()
+    }
+
     /// Applies a change. An `Attach` must be converted to `Attached` first, because only the caller
     /// knows its entry.
     pub(crate) fn apply(&mut self, change: &LedgerChange) {
@@ -38,16 +48,25 @@ impl Ledger {
                     frontier: origin.offset,
                     totals,
                     active: self.active,
+                    sessions: std::mem::take(&mut self.sessions),
                     ..Self::default()
                 };
             }
             LedgerChange::Frontier(frontier) => self.frontier = *frontier,
             LedgerChange::Set(run, message) => {
-                run.offsets().for_each(|offset| self.messages.insert(offset, *message));
+                for offset in run.offsets() {
+                    self.messages.insert(offset, *message);
+                    match message.state {
+                        State::Deferred => self.deferred.insert(offset, ()),
+                        State::Leased { .. } => {}
+                        _ => drop(self.deferred.remove(offset)),
+                    }
+                }
             }
             LedgerChange::End(run, end) => {
                 for offset in run.offsets() {
                     self.messages.remove(offset);
+                    self.deferred.remove(offset);
                     self.attachments.remove(offset, AttachmentKind::Record);
                     self.attachments.remove(offset, AttachmentKind::Error);
                     self.totals.add(*end, 1);
@@ -56,6 +75,10 @@ impl Ledger {
             LedgerChange::Count(end, count) => self.totals.add(*end, *count),
             LedgerChange::Active(worker) => self.active = Some(*worker),
             LedgerChange::Job(job) => self.job = Some(job.clone()),
+            LedgerChange::Session(key, session) => self.sessions.replace(*key, session),
+            LedgerChange::Attached(slot, AttachmentKind::State, place) => {
+                self.sessions.attach(*slot, *place)
+            }
             LedgerChange::Attached(offset, kind, place) => {
                 if self.messages.get(*offset).is_some() {
                     self.attachments.insert(*offset, *kind, *place);
@@ -68,14 +91,20 @@ impl Ledger {
     /// Returns the changes that rebuild this ledger.
     pub(crate) fn snapshot(&self) -> impl Iterator<Item = LedgerChange> {
         let totals = self.totals.iter().filter(|(_, count)| *count > 0);
-        let (messages, places) = (self.messages.iter(), self.attachments.places.iter());
+        let is_recalled =
+            |at: &Offset| self.messages.get(*at).is_some_and(|it| it.state != State::Deferred);
+        let recalled = self.deferred.iter().map(|(at, ())| at).filter(is_recalled);
+        let deferred = Message { state: State::Deferred, ..Message::default() };
+        let messages = self.messages.iter();
         [LedgerChange::Begin(self.origin), LedgerChange::Frontier(self.frontier)]
             .into_iter()
             .chain(totals.map(|(end, count)| LedgerChange::Count(end, count)))
             .chain(self.job.clone().map(LedgerChange::Job))
             .chain(self.active.map(LedgerChange::Active))
+            .chain(recalled.map(move |at| LedgerChange::Set(Run::one(at), deferred)))
             .chain(messages.map(|(at, message)| LedgerChange::Set(Run::one(at), *message)))
-            .chain(places.map(|((at, kind), place)| LedgerChange::Attached(*at, *kind, *place)))
+            .chain(self.attachments.snapshot())
+            .chain(self.sessions.snapshot())
     }
 }
 
@@ -97,14 +126,18 @@ impl Attachments {
         self.entries.keys().next().copied()
     }
 
-    fn insert(&mut self, offset: Offset, kind: AttachmentKind, place: Place) {
+    pub(crate) fn snapshot(&self) -> impl Iterator<Item = LedgerChange> {
+        self.places.iter().map(|((at, kind), place)| LedgerChange::Attached(*at, *kind, *place))
+    }
+
+    pub(crate) fn insert(&mut self, offset: Offset, kind: AttachmentKind, place: Place) {
         self.remove(offset, kind);
         self.places.insert((offset, kind), place);
         *self.entries.entry(place.entry).or_default() += 1;
         self.bytes += u64::from(place.bytes);
     }
 
-    fn remove(&mut self, offset: Offset, kind: AttachmentKind) {
+    pub(crate) fn remove(&mut self, offset: Offset, kind: AttachmentKind) {
         let Some(place) = self.places.remove(&(offset, kind)) else { return };
         self.bytes -= u64::from(place.bytes);
         match self.entries.get_mut(&place.entry) {

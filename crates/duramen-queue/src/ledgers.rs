@@ -40,7 +40,7 @@ impl Ledgers {
     /// Builds a state without entries.
     #[cfg(test)]
     pub(crate) fn of(ledgers: BTreeMap<LedgerId, Arc<Ledger>>, newest: LedgerId) -> Self {
-        let open_messages = ledgers.values().map(|ledger| ledger.messages.len()).sum();
+        let open_messages = ledgers.values().map(|ledger| ledger.load()).sum();
         Self { ledgers, outbox: Outbox::default(), newest, open_messages }
     }
 
@@ -59,14 +59,14 @@ impl Ledgers {
             match to_reference(change?, entry) {
                 Change::Ledger(id, change) => {
                     let ledger = Arc::make_mut(self.ledgers.entry(id).or_default());
-                    self.open_messages -= ledger.messages.len();
+                    self.open_messages -= ledger.load();
                     ledger.apply(&change);
-                    self.open_messages += ledger.messages.len();
+                    self.open_messages += ledger.load();
                     self.newest = self.newest.max(id);
                 }
                 Change::Delete(id) => {
                     let removed = self.ledgers.remove(&id);
-                    self.open_messages -= removed.map_or(0, |ledger| ledger.messages.len());
+                    self.open_messages -= removed.map_or(0, |ledger| ledger.load());
                     self.newest = self.newest.max(id);
                 }
                 Change::Metadata(index) => {
@@ -84,7 +84,7 @@ impl Ledgers {
     /// Encodes the state. The result is empty if the partition never had a queue.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let open: usize = self.ledgers.values().map(|ledger| ledger.messages.len()).sum();
+        let open: usize = self.ledgers.values().map(|ledger| ledger.load()).sum();
         assert_eq!(open, self.open_messages, "a checkpoint must have all open messages");
         let mut encoder = Encoder::default();
         if self.newest != LedgerId::ZERO && !self.ledgers.contains_key(&self.newest) {
@@ -109,7 +109,7 @@ impl Ledgers {
                 .ledgers
                 .values_mut()
                 .for_each(|it| Arc::make_mut(it).messages = Default::default());
-            ledgers.open_messages = 0;
+            ledgers.open_messages = ledgers.ledgers.values().map(|it| it.load()).sum();
         }
         Ok(ledgers)
     }
@@ -143,12 +143,13 @@ impl Ledgers {
         let ledgers = || self.ledgers.values();
         let first_open =
             |ledger: &Arc<Ledger>| Some(ledger.messages.starting_at(log_start).next()?.0);
+        let attached = || ledgers().flat_map(|it| [&it.attachments, &it.sessions.states]);
         let open_record = ledgers().filter_map(first_open).min();
         Needed {
             record: ledgers().map(|ledger| ledger.frontier).chain(open_record).min(),
             open_record,
-            attachment: ledgers().filter_map(|ledger| ledger.attachments.oldest_entry()).min(),
-            attachment_bytes: ledgers().map(|ledger| ledger.attachments.bytes).sum(),
+            attachment: attached().filter_map(|it| it.oldest_entry()).min(),
+            attachment_bytes: attached().map(|it| it.bytes).sum(),
             output: self.outbox.oldest_entry(),
         }
     }

@@ -14,6 +14,7 @@
 //! leased ───────┬─ done ──────────────────────────────────▶ ended
 //!               ├─ released ──────────────────────────────▶ ready
 //!               ├─ retry, or the lease expires ───────────▶ waiting   failures + 1
+//!               ├─ deferred ──────────────────────────────▶ deferred ─ recalled ▶ leased
 //!               └─ rejected, or too many failures ────────▶ dead
 //! dead ─────────┬─ redriven ──────────────────────────────▶ ready     failures = 0
 //!               └─ dropped ───────────────────────────────▶ ended
@@ -41,13 +42,15 @@ mod records;
 mod report;
 mod round;
 mod sender;
+mod session_call;
+mod sessions;
 pub mod spelling;
 #[cfg(test)]
 mod tests;
 
 pub use backup::{ExportSource, ExportedPage, ImportTarget, PageError, PageOutline};
 pub use call::{
-    Call, Carry, Delivery, DeliveryId, Demand, Extras, Outcome, Output, Peek, Reply, Series,
+    Call, Carry, Delivery, DeliveryId, Demand, Extras, Fate, Outcome, Output, Peek, Reply, Series,
     Settled, Settlement, Standing, Take, Taken, Ticket, WorkerReply,
 };
 pub use dispatcher::{Decisions, Definitions, Dispatcher};
@@ -62,3 +65,4 @@ pub use partition::{Destination, Now, Partition, Sponsor, StoredBatches};
 pub use policy::{Policy, SETTINGS, Setting, Start};
 pub use report::{Counted, Explanation, Length, Page, Peeked, Reason, Status, Summary};
 pub use sender::{SendOutcome, Sending};
+pub use session_call::{Accept, Granted, SessionAction, SessionCall, SessionLock, SessionReply};

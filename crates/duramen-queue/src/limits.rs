@@ -149,3 +149,24 @@ pub(crate) const YIELDING_DOUBLINGS: u16 = 12;
 
 /// Ready messages that are searched for one with fewer failures. With more, the failing one always yields.
 pub(crate) const YIELDING_SEARCH: usize = 100;
+
+/// Length of a session's name: the 128 characters of Service Bus in most alphabets.
+pub const SESSION_NAME_BYTES_MAX: usize = 256;
+
+/// Size of a session's state, as in Service Bus.
+pub const SESSION_STATE_BYTES_MAX: usize = 256 << 10;
+
+/// A session with a lock or a state takes as much of the log start as this many open messages.
+pub(crate) const SESSION_WEIGHT: usize = 4;
+
+/// Above this many open messages in the partition, no further session gets a state.
+pub(crate) const ROOM_FOR_STATES: usize = PARTITION_OPEN_MESSAGES_MAX / 10 * 8;
+
+/// Above this many, queues with sessions examine no records, so that sessions can still be locked.
+pub(crate) const ROOM_FOR_SESSION_MESSAGES: usize = PARTITION_OPEN_MESSAGES_MAX / 10 * 9;
+
+/// Locked sessions of a queue. The search for a free session passes all of them.
+pub const LOCKED_SESSIONS_MAX: usize = 10_000;
+
+/// Names of sessions in one reply.
+pub(crate) const LISTED_SESSIONS: usize = 1_000;

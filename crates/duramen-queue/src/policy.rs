@@ -31,7 +31,7 @@ pub struct Setting {
 }
 
 /// All settings. `docs/use/queues.md` explains them.
-pub const SETTINGS: [Setting; 19] = [
+pub const SETTINGS: [Setting; 21] = [
     keys::START.setting,
     keys::LEASE.setting,
     keys::MAX_DELIVERIES.setting,
@@ -51,6 +51,8 @@ pub const SETTINGS: [Setting; 19] = [
     keys::OVERFLOW.setting,
     keys::ACTIVE_WORKERS.setting,
     keys::WORKER_TIMEOUT.setting,
+    keys::SESSIONS.setting,
+    keys::LEASES.setting,
 ];
 
 /// A number of failures that no message reaches.
@@ -108,6 +110,9 @@ pub struct Policy {
     pub(crate) overflow: Overflow,
     pub(crate) has_one_worker: bool,
     pub(crate) worker_timeout: Option<Duration>,
+    /// Whether workers lock keys.
+    pub has_sessions: bool,
+    pub(crate) is_strict: bool,
 }
 
 impl Policy {
@@ -154,6 +159,8 @@ impl Policy {
             worker_timeout: get
                 .value(keys::WORKER_TIMEOUT, |text| limit(text, "none", CENTURY_MS))?
                 .map(|millis| Duration::from_millis(millis.unsigned_abs())),
+            has_sessions: get.value(keys::SESSIONS, |text| either(text, "on", "off"))?,
+            is_strict: get.value(keys::LEASES, |text| either(text, "strict", "lenient"))?,
         };
         if policy.order.is_some() && policy.length_max != Length::UNLIMITED {
             return Err(QueueError::invalid(
@@ -161,7 +168,20 @@ impl Policy {
                 "a maximum length cannot be combined with order",
             ));
         }
-        Ok(policy)
+        if policy.has_sessions { policy.for_sessions() } else { Ok(policy) }
+    }
+
+    /// Adds what sessions imply.
+    fn for_sessions(self) -> Result<Self, QueueError> {
+        if matches!(self.order, Some(Field::Header(_)))
+            || self.looks_ahead()
+            || self.has_one_worker
+            || self.worker_timeout.is_some()
+        {
+            let rule = "cannot be combined with an order by header, priorities, a maximum length, active.workers or worker.timeout";
+            return Err(QueueError::invalid("sessions", rule));
+        }
+        Ok(Self { order: Some(Field::Key), is_strict: true, ..self })
     }
 
     /// Checks that an existing queue can change to another policy.
@@ -169,7 +189,13 @@ impl Policy {
     /// # Errors
     /// [`QueueError::Invalid`] if the order differs: the ledger has the keys of open messages.
     pub fn check_change(&self, new: &Self) -> Result<(), QueueError> {
-        if self.order == new.order {
+        if self.has_sessions && !new.has_sessions {
+            return Err(QueueError::invalid(
+                "sessions",
+                "cannot be turned off: create another queue",
+            ));
+        }
+        if self.order == new.order || (self.order.is_none() && new.has_sessions) {
             return Ok(());
         }
         Err(QueueError::invalid("order", "cannot be changed: create another queue"))
@@ -185,7 +211,8 @@ impl Policy {
 
     /// Returns the hash of the key that orders a record. Keys with the same hash share one order.
     pub(crate) fn key(&self, record: &PlainRecord) -> Option<NonZeroU64> {
-        NonZeroU64::new(xxh3_64(self.order.as_ref()?.of(record)?).max(1))
+        let key = self.order.as_ref()?.of(record)?;
+        (!self.has_sessions || key.len() <= limits::SESSION_NAME_BYTES_MAX).then(|| key_hash(key))
     }
 
     /// Returns when the shorter of the record's and the queue's time to live ends.
@@ -208,7 +235,8 @@ impl Policy {
 
     /// Whether a message may be the reason why its workers stop answering.
     pub(crate) const fn is_suspect(&self, message: &Message) -> bool {
-        message.is_unanswered
+        !self.is_strict
+            && message.is_unanswered
             && (message.failures >= 2 || message.failures + 1 >= self.failures_max)
     }
 
@@ -216,6 +244,7 @@ impl Policy {
     pub(crate) fn is_ordered(&self, message: &Message) -> bool {
         match message.state {
             State::Ready | State::Leased { .. } => true,
+            State::Deferred => false,
             // A delayed message takes its place when it is due.
             State::Waiting { .. } => {
                 message.deliveries > 0 && !is_planted(Planted::UnlockKeyOnRetry)
@@ -342,4 +371,8 @@ fn overflow(text: &str) -> Option<Overflow> {
 
 fn failures(text: &str) -> Option<u16> {
     if text == keys::UNLIMITED { Some(UNLIMITED_FAILURES) } else { number(text, 1..=1_000) }
+}
+
+pub(crate) fn key_hash(key: &[u8]) -> NonZeroU64 {
+    NonZeroU64::new(xxh3_64(key)).unwrap_or(NonZeroU64::MIN)
 }

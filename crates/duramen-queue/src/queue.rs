@@ -3,6 +3,7 @@
 mod carry;
 mod claim;
 mod dead;
+mod defer;
 mod deliver;
 mod duplicates;
 mod examine;
@@ -12,11 +13,14 @@ mod index;
 mod inspect;
 mod keys;
 mod length;
+mod locks;
 mod ready;
 mod roster;
 mod series;
+mod session_waiters;
 mod settle;
 mod skip;
+mod states;
 mod waiters;
 
 use std::collections::VecDeque;
@@ -30,7 +34,9 @@ use self::claim::Claims;
 use self::duplicates::Duplicates;
 use self::expiry::Lifetime;
 use self::index::Index;
+use self::locks::Locks;
 use self::roster::Roster;
+use self::session_waiters::SessionWaiter;
 use self::waiters::Waiter;
 use crate::call::{Call, DeliveryId, Demand, Extras, Reply, Standing, Ticket};
 use crate::error::{QueueError, ReadError};
@@ -57,6 +63,8 @@ pub(crate) struct Queue {
     waiters: VecDeque<Waiter>,
     roster: Roster,
     claims: Claims,
+    locks: Locks,
+    session_waiters: Vec<SessionWaiter>,
     /// When this leader first delivered the open messages to a worker that asks for that time.
     first_times: OffsetMap<Timestamp>,
     /// For the messages that this leader last delivered in a series: the first delivery of that reply.
@@ -90,6 +98,8 @@ impl Queue {
         Self {
             id,
             index: Index::of(&ledger, policy, now.monotonic),
+            locks: Locks::of(&ledger, now.monotonic),
+            session_waiters: Vec::new(),
             ledger,
             timer: None,
             policy: Arc::clone(policy),
@@ -135,6 +145,7 @@ impl Queue {
     /// Rejects the waiting calls of a deleted queue.
     pub(crate) fn close(self, round: &mut Round<'_>) -> Ledger {
         let tickets = self.waiters.iter().map(|it| it.ticket).chain(self.claims.tickets());
+        let tickets = tickets.chain(self.session_waiters.iter().map(|it| it.ticket));
         let rejected = tickets.map(|ticket| (ticket, Err(QueueError::UnknownLedger)));
         round.draft.replies.extend(rejected);
         self.ledger
@@ -166,24 +177,10 @@ impl Queue {
         Ok(Some(match call {
             Call::Take(take) => {
                 let demand = Demand { take, standing: Standing::default(), is_watch: false };
-                return self.answer(round, ticket, Call::Demand(demand));
+                return self.demand(round, ticket, demand, Extras::default());
             }
-            Call::Demand(demand) => {
-                return self.answer(round, ticket, Call::DemandWith(demand, Extras::default()));
-            }
-            Call::DemandWith(demand, _)
-                if self.policy.has_one_worker && demand.take.worker.is_empty() =>
-            {
-                return Err(QueueError::invalid(
-                    "worker",
-                    "needs a name, because the queue has active.workers=one",
-                )
-                .into());
-            }
-            Call::DemandWith(demand, extras) => {
-                self.add_waiter(round, ticket, demand.take.wait, Some(demand), extras);
-                return Ok(None);
-            }
+            Call::Demand(demand) => return self.demand(round, ticket, demand, Extras::default()),
+            Call::DemandWith(demand, extras) => return self.demand(round, ticket, demand, extras),
             Call::Watch(wait) => {
                 self.add_waiter(round, ticket, wait, None, Extras::default());
                 return Ok(None);
@@ -203,6 +200,10 @@ impl Queue {
                 let results = settlements.into_iter().map(|it| self.settle(round, ticket, it));
                 Reply::Settled(results.collect::<Result<_, _>>()?)
             }
+            Call::Session(call) => return self.answer_session(round, ticket, call),
+            Call::Recall(offsets, lock) => Reply::Taken(self.recall(round, offsets, lock)?),
+            Call::Unschedule(offset) => Reply::Removed(self.unschedule(round, offset)?),
+            Call::CountDeferred => self.count_deferred(),
             Call::Skip(to) => self.skip(round, to)?,
             Call::Survey => {
                 self.survey(round)?;
@@ -229,6 +230,21 @@ impl Queue {
         }))
     }
 
+    fn demand(
+        &mut self,
+        round: &Round<'_>,
+        ticket: Ticket,
+        demand: Demand,
+        extras: Extras,
+    ) -> Result<Option<Reply>, CallError> {
+        if self.policy.has_one_worker && demand.take.worker.is_empty() {
+            let rule = "needs a name, because the queue has active.workers=one";
+            return Err(QueueError::invalid("worker", rule).into());
+        }
+        self.add_waiter(round, ticket, demand.take.wait, Some(demand), extras);
+        Ok(None)
+    }
+
     /// Examines the start of the backlog, so that a summary counts it exactly.
     fn survey(&mut self, round: &mut Round<'_>) -> Result<(), CallError> {
         let most = if self.policy.ttl_ms.is_some() {
@@ -245,10 +261,12 @@ impl Queue {
         self.skip_trimmed(round);
         self.end_deleted(round);
         self.expire_leases(round);
+        self.expire_locks(round);
         self.copy_dead_letters(round)?;
         self.expire_dead_letters(round);
         self.run_job(round)?;
         self.enforce_limits(round)?;
+        self.serve_sessions(round)?;
         while self.serve_waiters(round)? {
             // The workers have taken messages, or no longer wait for them.
             self.enforce_limits(round)?;
@@ -263,6 +281,7 @@ impl Queue {
             self.waiters_due(round),
             self.expiry_due(round),
             self.claims.due(),
+            self.sessions_due(round),
         ];
         Ok(times.into_iter().flatten().min())
     }
@@ -287,6 +306,7 @@ impl Queue {
     pub(crate) fn awaits_records(&self) -> bool {
         !self.waiters.is_empty()
             || self.policy.looks_ahead()
+            || !self.session_waiters.is_empty()
             || (self.policy.keeps_expired && self.index.ready.is_empty())
     }
 
@@ -311,16 +331,20 @@ impl Queue {
             self.first_times = OffsetMap::default();
             self.series = OffsetMap::default();
             self.front = None;
-            round.draft.contents.attachments.retain(|(id, ..), _| *id != self.id);
+            round
+                .draft
+                .contents
+                .attachments
+                .retain(|(id, _, kind), _| *id != self.id || *kind == AttachmentKind::State);
         }
         Ok(Reply::Reset { offset, removed })
     }
 
     /// Applies a change to the ledger and adds it to the round's entry.
     fn write(&mut self, round: &mut Round<'_>, change: LedgerChange) {
-        round.open_messages -= self.ledger.messages.len();
+        round.open_messages -= self.ledger.load();
         self.ledger.apply(&change);
-        round.open_messages += self.ledger.messages.len();
+        round.open_messages += self.ledger.load();
         round.write(Change::Ledger(self.id, change));
     }
 
@@ -329,7 +353,12 @@ impl Queue {
     }
 
     /// Opens or changes a message.
-    fn set(&mut self, round: &mut Round<'_>, offset: Offset, message: Message) {
+    fn set(&mut self, round: &mut Round<'_>, offset: Offset, mut message: Message) {
+        if matches!(message.state, State::Ready | State::Waiting { .. })
+            && self.ledger.deferred.get(offset).is_some()
+        {
+            message.state = State::Deferred;
+        }
         if let Some(old) = self.message(offset) {
             self.index.remove(offset, &old, &self.policy);
         }
@@ -373,7 +402,11 @@ impl Queue {
         if let Some(new) = round.draft.contents.attachments.get(&key) {
             return Ok(Some(new.clone()));
         }
-        let Some(entry) = self.ledger.attachments.entry(offset, kind) else { return Ok(None) };
+        let places = match kind {
+            AttachmentKind::State => &self.ledger.sessions.states,
+            _ => &self.ledger.attachments,
+        };
+        let Some(entry) = places.entry(offset, kind) else { return Ok(None) };
         Ok(round.records.entry(round.partition, entry)?.attachments.get(&key).cloned())
     }
 }

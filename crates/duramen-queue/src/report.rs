@@ -142,6 +142,8 @@ pub enum Reason {
     Empty,
     /// The message has ended. `None` if the log no longer tells how.
     Ended(Option<End>),
+    /// A worker has set the message aside. Needs feature level 12.
+    Deferred,
 }
 
 impl Reason {
@@ -163,6 +165,7 @@ impl Reason {
             Self::BeforeStart => "before-start",
             Self::NotProduced => "not-produced",
             Self::Empty => "empty",
+            Self::Deferred => "deferred",
             Self::Ended(Some(end)) => end.name(),
             Self::Ended(None) => "ended",
         }
@@ -226,5 +229,13 @@ impl Length {
             self.bytes -= bytes;
         }
         fits
+    }
+}
+
+impl Peeked {
+    /// Whether the message waits for a recall instead of a time.
+    #[must_use]
+    pub fn is_deferred(&self) -> bool {
+        self.status == Status::Waiting && self.time.is_none()
     }
 }

@@ -69,6 +69,7 @@ impl Round<'_> {
         self.spend(match &change {
             Change::Ledger(_, LedgerChange::Worker(name)) => 1 + name.len() / 64,
             Change::Ledger(_, LedgerChange::Job(job)) => 8 + job.selection.filter.len() / 64,
+            Change::Ledger(_, LedgerChange::Session(_, it)) => 1 + it.name.len() / 64,
             _ => 1,
         });
         self.draft.changes.push(change);

@@ -56,8 +56,10 @@ impl FeatureLevel {
     pub const TEN: Self = Self(10);
     /// The level from which nodes pass on all gRPC calls.
     pub const ELEVEN: Self = Self(11);
+    /// The level that adds sessions, deferred messages and Service Bus.
+    pub const TWELVE: Self = Self(12);
     /// The newest level that this version supports.
-    pub const NEWEST: Self = Self::ELEVEN;
+    pub const NEWEST: Self = Self::TWELVE;
 
     /// Creates a level from another node or a file. It may be higher than [`Self::NEWEST`].
     #[must_use]

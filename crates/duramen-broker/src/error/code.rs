@@ -112,7 +112,12 @@ const fn queue_code(error: &QueueError) -> ErrorCode {
         QueueError::UnknownLedger | QueueError::Examining(_) => ErrorCode::Unavailable,
         QueueError::UnknownSetting { .. } => ErrorCode::InvalidConfig,
         QueueError::JobRunning => ErrorCode::JobRunning,
-        QueueError::Invalid { .. } | QueueError::LedgerFull(_) => ErrorCode::InvalidRequest,
+        QueueError::SessionLost
+        | QueueError::SessionLocked
+        | QueueError::TooManySessions
+        | QueueError::NotDeferred(_)
+        | QueueError::Invalid { .. }
+        | QueueError::LedgerFull(_) => ErrorCode::InvalidRequest,
     }
 }
 

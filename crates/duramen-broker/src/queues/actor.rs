@@ -12,7 +12,8 @@ use duramen_env::panics::lock;
 use duramen_env::planted::{Planted, is_planted};
 use duramen_node::with_causes;
 use duramen_queue::{
-    Call, Decisions, Dispatcher, Outcome, ReadError, Reply, Settlement, Taken, Ticket,
+    Call, Decisions, Dispatcher, Outcome, ReadError, Reply, SessionAction, SessionCall, Settlement,
+    Taken, Ticket,
 };
 use duramen_raft::{ProposeError, RaftGroup};
 use duramen_types::{ErrorKind, LedgerEntry, LedgerId, MetadataIndex, Term, TopicPartition};
@@ -52,6 +53,12 @@ impl Queues {
         let bytes = match &call {
             Call::Settle(all) => {
                 all.iter().map(|it| size_of::<Settlement>() + it.outcome.bytes()).sum()
+            }
+            Call::Session(SessionCall::Held(_, SessionAction::SetState(Some(state)))) => {
+                state.len()
+            }
+            Call::Session(SessionCall::Held(_, SessionAction::Take(_, open))) => {
+                size_of_val(&**open)
             }
             _ => 0,
         };

@@ -286,6 +286,12 @@ impl Queues {
         if keys::OF_LEVEL_NINE.iter().any(|key| queue.settings.contains_key(*key)) {
             local.metadata().state().require(FeatureLevel::NINE)?;
         }
+        if keys::OF_LEVEL_TWELVE.iter().any(|key| queue.settings.contains_key(*key)) {
+            local.metadata().state().require(FeatureLevel::TWELVE)?;
+        }
+        if policy.has_sessions {
+            super::sessions::check_partitions(&local.metadata().state(), queue)?;
+        }
         let sets_push = edit.set.contains_key(label::PUSH_ENDPOINT);
         if sets_push || keys::MAX_DELIVERIES.text(&queue.settings) == keys::UNLIMITED {
             local.metadata().state().require(FeatureLevel::TEN)?;

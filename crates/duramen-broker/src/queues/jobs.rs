@@ -62,14 +62,9 @@ impl Queues {
         message: &MessageId,
     ) -> Result<bool, BrokerError> {
         let open = self.open_queue(session, Operation::Alter, name).await?;
-        let (source, deadline) = (open.source_of(message)?, Instant::now() + limits::LEADER_WAIT);
-        loop {
-            match open.call(&source, Call::Cancel(message.offset)).await {
-                Ok(Reply::Removed(was_open)) => return Ok(was_open),
-                Ok(_) => return Err(BrokerError::UnexpectedAnswer),
-                Err(BrokerError::Queue(QueueError::Examining(_))) if Instant::now() < deadline => {}
-                Err(error) => return Err(error),
-            }
+        match open.call_examined(&open.source_of(message)?, Call::Cancel(message.offset)).await? {
+            Reply::Removed(was_open) => Ok(was_open),
+            _ => Err(BrokerError::UnexpectedAnswer),
         }
     }
 

@@ -26,7 +26,10 @@ pub(crate) fn authorize_queue_call(
     call: &Call,
 ) -> Result<(), BrokerError> {
     let operation = match call {
-        Call::Describe | Call::Room | Call::Survey => Operation::Describe,
+        Call::Unschedule(_) => {
+            return local.authorize_topic(caller, Operation::Write, "", id.topic);
+        }
+        Call::Describe | Call::Room | Call::Survey | Call::CountDeferred => Operation::Describe,
         Call::Take(_)
         | Call::Watch(_)
         | Call::Settle(_)
@@ -34,6 +37,8 @@ pub(crate) fn authorize_queue_call(
         | Call::Demand(_)
         | Call::DemandWith(..)
         | Call::Leave(_)
+        | Call::Session(_)
+        | Call::Recall(..)
         | Call::Claim { .. }
         | Call::Discard { .. }
         | Call::Explain(_) => Operation::Read,

@@ -125,6 +125,10 @@ impl<'a> Resolver<'a> {
             Outcome::Retry { delay, error } => Outcome::Retry { delay, error },
             Outcome::Reject { error } => Outcome::Reject { error },
             Outcome::Release => Outcome::Release,
+            Outcome::Return(headers, fate) => {
+                self.gate.local()?.metadata().state().require(FeatureLevel::TWELVE)?;
+                Outcome::Return(headers, fate)
+            }
             Outcome::Extend(lease) => Outcome::Extend(lease),
             Outcome::Resume(lease) if self.has_series()? => Outcome::Resume(lease),
             Outcome::Resume(lease) => Outcome::Extend(Some(lease)),

@@ -6,8 +6,9 @@ use std::time::Duration;
 use duramen_boxed::boxed;
 use duramen_metadata::Queue;
 use duramen_node::find_fresh;
-use duramen_queue::{Call, Outcome, Policy, Reply, Settlement, Summary};
+use duramen_queue::{Call, Outcome, Policy, QueueError, Reply, SessionCall, Settlement, Summary};
 use duramen_types::{LedgerId, MetadataIndex, Offset, PartitionId, TopicId, TopicPartition};
+use tokio::time::Instant;
 
 use super::Queues;
 use crate::access::authorize::{Caller, Operation, Resource};
@@ -142,6 +143,7 @@ impl<'a> OpenQueue<'a> {
             | Call::Watch(_)
             | Call::Demand(_)
             | Call::DemandWith(..)
+            | Call::Session(SessionCall::Held(..))
             | Call::Settle(_) => MetadataIndex::ZERO,
             _ => self.local.metadata().applied(),
         };
@@ -187,5 +189,22 @@ pub(super) fn authorize_definition(
     match &Policy::parse(&queue.name, &queue.settings)?.dead_letter_topic {
         Some(topic) => local.guard.authorize(caller, Operation::Write, Resource::Topic(topic)),
         None => Ok(()),
+    }
+}
+
+impl OpenQueue<'_> {
+    /// Repeats a call for a limited time while the queue examines the records that it needs.
+    pub(super) async fn call_examined(
+        &self,
+        source: &Source,
+        call: Call,
+    ) -> Result<Reply, BrokerError> {
+        let deadline = Instant::now() + limits::LEADER_WAIT;
+        loop {
+            match self.call(source, call.clone()).await {
+                Err(BrokerError::Queue(QueueError::Examining(_))) if Instant::now() < deadline => {}
+                reply => return reply,
+            }
+        }
     }
 }

@@ -1,5 +1,6 @@
 //! Writes the pages of a backup.
 
+use std::num::NonZeroU64;
 use std::ops::Bound;
 
 use bytes::Bytes;
@@ -13,6 +14,7 @@ use crate::format::{Attachment, AttachmentKind, Message, State};
 use crate::ledgers::Ledgers;
 use crate::limits::{PAGE_BYTES, PAGE_READ_BYTES};
 use crate::records::EntryContents;
+use crate::sessions::{Sessions, slot};
 
 /// Reads the payload of a ledger entry, unless it was trimmed.
 pub type ExportSource<'a> = &'a dyn Fn(LedgerEntry) -> Result<Option<Bytes>, ReadError>;
@@ -60,11 +62,14 @@ impl Ledgers {
             return cursor.is_empty().then(ExportedPage::default).ok_or(PageError::Reset);
         };
         let (origin, frontier, mut page) = (ledger.origin, ledger.frontier, Vec::new());
+        let mut rest: &[u8] = &[];
         let cursor = if cursor.is_empty() {
             Item::Begin { origin, frontier, totals: ledger.totals }.write(&mut page)?;
             LedgerCursor { ledger: id, resets: origin.resets, next: Offset::ZERO, frontier }
         } else {
-            postcard::from_bytes(cursor)?
+            let given;
+            (given, rest) = postcard::take_from_bytes(cursor)?;
+            given
         };
         if (cursor.ledger, cursor.resets) != (id, origin.resets) {
             return Err(PageError::Reset);
@@ -79,7 +84,8 @@ impl Ledgers {
                 return Ok(ExportedPage { page, cursor });
             }
             let is_leased = matches!(message.state, State::Leased { .. });
-            let state = if is_leased { State::Ready } else { message.state };
+            let unleased = ledger.deferred.get(offset).map_or(State::Ready, |()| State::Deferred);
+            let state = if is_leased { unleased } else { message.state };
             Item::Message(offset, Message { state, ..*message }).write(&mut page)?;
             let kinds = [AttachmentKind::Record, AttachmentKind::Error];
             for (kind, opened) in kinds.into_iter().zip(&mut opened) {
@@ -96,11 +102,11 @@ impl Ledgers {
                             .write(&mut page)?;
                     }
                     Some(Attachment::Error(text)) => Item::Error(text).write(&mut page)?,
-                    None => {}
+                    Some(Attachment::State(_)) | None => {}
                 }
             }
         }
-        Ok(ExportedPage { page, cursor: Vec::new() })
+        export_states(&ledger.sessions, (cursor, rest), page, source)
     }
 
     /// The topics for which there are unsent outputs.
@@ -153,4 +159,35 @@ impl Ledgers {
         }
         Ok(ExportedPage::default())
     }
+}
+
+/// Continues a page with the states of sessions. Their cursor is that of the ledger, and the next key.
+fn export_states(
+    sessions: &Sessions,
+    (cursor, rest): (LedgerCursor, &[u8]),
+    mut page: Vec<u8>,
+    source: ExportSource<'_>,
+) -> Result<ExportedPage, PageError> {
+    let first = if rest.is_empty() { NonZeroU64::MIN } else { postcard::from_bytes(rest)? };
+    let mut read_bytes = 0;
+    for (key, session) in sessions.all.range(first..) {
+        let Some((time, entry)) = session.state_at.zip(sessions.entry(*key)) else { continue };
+        if page.len() >= PAGE_BYTES || read_bytes >= PAGE_READ_BYTES {
+            let cursor =
+                postcard::to_allocvec(&(LedgerCursor { next: cursor.frontier, ..cursor }, key))?;
+            return Ok(ExportedPage { page, cursor });
+        }
+        let payload = source(entry)?.unwrap_or_default();
+        read_bytes += payload.len();
+        let contents = EntryContents::decode(&payload)?;
+        let Some(Attachment::State(state)) =
+            contents.attachments.get(&(cursor.ledger, slot(*key), AttachmentKind::State))
+        else {
+            return Err(PageError::Impossible(
+                "retention has moved the state of a session: run the backup again",
+            ));
+        };
+        Item::State(&session.name, time, state).write(&mut page)?;
+    }
+    Ok(ExportedPage { page, cursor: Vec::new() })
 }

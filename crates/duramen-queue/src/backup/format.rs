@@ -32,6 +32,8 @@ pub(super) enum Item<'a> {
         number: usize,
     },
     Output(&'a [u8]),
+    /// The name of a session, when its state was stored, and that state. Needs feature level 12.
+    State(&'a [u8], Timestamp, &'a [u8]),
 }
 
 impl Item<'_> {

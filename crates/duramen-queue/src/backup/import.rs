@@ -2,17 +2,19 @@
 //! everything that replicas and the dispatcher rely on. Importing a page again changes nothing.
 
 use duramen_record::PlainRecord;
-use duramen_types::{FeatureLevel, LedgerId, Offset, TopicPartition};
+use duramen_types::{FeatureLevel, LedgerId, Offset, Timestamp, TopicPartition};
 
 use super::PageError;
 use super::format::{Item, decode_record, next_item};
 use crate::format::{
-    Attachment, Change, DeadCause, Encoder, LedgerChange, Origin, RouteChange, Run, State,
+    Attachment, Change, DeadCause, Encoder, LedgerChange, Origin, RouteChange, Run, Session, State,
     StoredRecord,
 };
 use crate::ledgers::Ledgers;
 use crate::limits;
 use crate::partition::Destination;
+use crate::policy::key_hash;
+use crate::sessions::slot;
 
 /// The ledger that receives a page.
 #[derive(Clone, Copy, Debug)]
@@ -57,13 +59,7 @@ impl Ledgers {
                 (Item::Message(offset, message), _) if last < Some(offset) => {
                     let is_examined = examined.as_ref().is_some_and(|it| it.contains(&offset));
                     require(is_examined, "a message is outside its ledger")?;
-                    require(!matches!(message.state, State::Leased { .. }), "a message is leased")?;
-                    let is_overflow =
-                        matches!(message.state, State::Dead { cause: DeadCause::Overflow, .. });
-                    require(
-                        !is_overflow || target.level >= FeatureLevel::NINE,
-                        "a dead letter needs feature level 9",
-                    )?;
+                    check_state(message.state, target.level)?;
                     last = Some(offset);
                     if is_new(offset) {
                         open += 1;
@@ -86,6 +82,16 @@ impl Ledgers {
                 (Item::Error(text), Some(offset)) => {
                     let text = &text[..text.floor_char_boundary(limits::ERROR_TEXT_BYTES_MAX)];
                     write(LedgerChange::Attach(offset, Box::new(Attachment::Error(text.into()))));
+                }
+                (Item::State(name, time, state), _) if examined.is_some() => {
+                    open += limits::SESSION_WEIGHT;
+                    require(
+                        open <= limits::RESTORED_MESSAGES_MAX,
+                        "too many sessions have a state",
+                    )?;
+                    restore_state(name, time, state, target.level)?
+                        .into_iter()
+                        .for_each(&mut write);
                 }
                 _ => return Err(MISPLACED),
             }
@@ -143,4 +149,37 @@ const MISPLACED: PageError = PageError::Impossible("the items are in the wrong o
 
 fn require(holds: bool, problem: &'static str) -> Result<(), PageError> {
     holds.then_some(()).ok_or(PageError::Impossible(problem))
+}
+
+fn check_state(state: State, level: FeatureLevel) -> Result<(), PageError> {
+    match state {
+        State::Leased { .. } => Err(PageError::Impossible("a message is leased")),
+        State::Dead { cause: DeadCause::Overflow, .. } => {
+            require(level >= FeatureLevel::NINE, "a dead letter needs feature level 9")
+        }
+        State::Deferred => {
+            require(level >= FeatureLevel::TWELVE, "a deferred message needs feature level 12")
+        }
+        _ => Ok(()),
+    }
+}
+
+fn restore_state(
+    name: &[u8],
+    time: Timestamp,
+    state: &[u8],
+    level: FeatureLevel,
+) -> Result<[LedgerChange; 2], PageError> {
+    require(level >= FeatureLevel::TWELVE, "a session needs feature level 12")?;
+    require(
+        name.len() <= limits::SESSION_NAME_BYTES_MAX
+            && state.len() <= limits::SESSION_STATE_BYTES_MAX,
+        "a session is too large",
+    )?;
+    let (key, session) =
+        (key_hash(name), Session { name: name.to_vec(), lock: None, state_at: Some(time) });
+    Ok([
+        LedgerChange::Session(key, Box::new(session)),
+        LedgerChange::Attach(slot(key), Box::new(Attachment::State(state.to_vec().into()))),
+    ])
 }

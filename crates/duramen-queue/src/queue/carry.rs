@@ -40,7 +40,8 @@ impl Queue {
                 round.attach(self.id, offset, Attachment::Error(text));
             }
         }
-        Ok(None)
+        let is_done = self.carry_states(round, carry.start_entry)?;
+        Ok((!is_done).then(|| carry.from.max(carry.start_offset).saturating_add(1)))
     }
 
     /// Moves the frontier to the log start.

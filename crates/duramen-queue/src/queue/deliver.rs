@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_env::planted::{Planted, is_planted};
+use duramen_record::PlainRecord;
 use duramen_types::{Offset, Timestamp};
 
 use super::Queue;
@@ -70,7 +71,7 @@ impl Queue {
             let follower =
                 follower.and_then(|place| followers.take(&place)).map(|(_, offset)| offset);
             let Some(offset) = suspect.or(follower).or(head) else { break };
-            let Some(mut message) = self.message(offset) else { break };
+            let Some(message) = self.message(offset) else { break };
             let Some(StoredRecord { record, .. }) = self.deliverable(round, offset, message)?
             else {
                 continue;
@@ -82,12 +83,7 @@ impl Queue {
             } else if bytes > take.bytes_max {
                 break;
             }
-            round.spend(record_bytes >> 10);
-            message.deliveries = message.deliveries.saturating_add(1);
-            self.lease(round, offset, message, lease, worker.clone());
-            let resets = self.ledger.origin.resets;
-            let id = DeliveryId { resets, offset, number: message.deliveries };
-            deliveries.push(Delivery { id, attempt: message.failures.saturating_add(1), record });
+            deliveries.push(self.deliver(round, message, record, lease, worker.clone()));
             is_suspect = suspect.is_some();
             count -= usize::from(follower.is_none());
             if series == Series::Off || message.key.is_none() {
@@ -105,6 +101,26 @@ impl Queue {
         Ok((!deliveries.is_empty()).then_some(Taken { deliveries, lease, waited, is_suspect }))
     }
 
+    /// Starts a new delivery of a record's message.
+    pub(super) fn deliver(
+        &mut self,
+        round: &mut Round<'_>,
+        mut message: Message,
+        record: PlainRecord,
+        lease: Duration,
+        worker: Option<Arc<str>>,
+    ) -> Delivery {
+        round.spend(record.memory_bytes() >> 10);
+        message.deliveries = message.deliveries.saturating_add(1);
+        self.lease(round, record.offset, message, lease, worker);
+        let id = DeliveryId {
+            resets: self.ledger.origin.resets,
+            offset: record.offset,
+            number: message.deliveries,
+        };
+        Delivery { id, attempt: message.failures.saturating_add(1), record }
+    }
+
     /// Adds the time of each message's first delivery.
     pub(super) fn with_first_times(&mut self, taken: Taken, now: Timestamp) -> Reply {
         let times = taken
@@ -120,7 +136,7 @@ impl Queue {
     }
 
     /// Reads the record of a ready message. If it must not be delivered, the message ends or dies.
-    fn deliverable(
+    pub(super) fn deliverable(
         &mut self,
         round: &mut Round<'_>,
         offset: Offset,

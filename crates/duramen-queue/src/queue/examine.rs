@@ -57,10 +57,16 @@ impl Queue {
     /// Whether the queue may open another message.
     pub(super) fn has_room(&self, round: &Round<'_>) -> bool {
         let open = self.ledger.messages.len();
+        // The holder of a session needs its messages, however many of other sessions come first.
+        let has_room_for_keys = if self.policy.has_sessions {
+            round.open_messages < limits::ROOM_FOR_SESSION_MESSAGES
+        } else {
+            self.index.keys.blocked < limits::BLOCKED_MESSAGES_MAX
+        };
         open < limits::OPEN_MESSAGES_RESERVED
             || (open < limits::OPEN_MESSAGES_MAX
                 && round.open_messages < limits::PARTITION_OPEN_MESSAGES_MAX
-                && self.index.keys.blocked < limits::BLOCKED_MESSAGES_MAX)
+                && has_room_for_keys)
     }
 
     fn examine_one(&mut self, round: &mut Round<'_>, offset: Offset) -> Result<(), ReadError> {
@@ -173,6 +179,27 @@ impl Queue {
         round: &mut Round<'_>,
         offset: Offset,
     ) -> Result<bool, CallError> {
+        self.cancel_if(round, offset, |_| true)
+    }
+
+    /// Like [`Self::cancel`], for a message that its producer has delayed until later.
+    pub(super) fn unschedule(
+        &mut self,
+        round: &mut Round<'_>,
+        offset: Offset,
+    ) -> Result<bool, CallError> {
+        let now = round.now.reached;
+        self.cancel_if(round, offset, |it| {
+            it.deliveries == 0 && matches!(it.state, State::Waiting { due } if due >= now)
+        })
+    }
+
+    fn cancel_if(
+        &mut self,
+        round: &mut Round<'_>,
+        offset: Offset,
+        is_meant: impl Fn(Message) -> bool,
+    ) -> Result<bool, CallError> {
         if offset >= round.offsets.end {
             return Ok(false);
         }
@@ -182,7 +209,7 @@ impl Queue {
             let error = if has_room { QueueError::Examining } else { QueueError::LedgerFull };
             return Err(error(offset).into());
         }
-        let is_open = self.message(offset).is_some();
+        let is_open = self.message(offset).is_some_and(is_meant);
         if is_open {
             self.end(round, offset, End::Canceled);
         }

@@ -86,6 +86,10 @@ impl Queue {
             (Status::Leased, _) => {
                 (Reason::Leased, format!("{worker} holds {attempt} until {when}"))
             }
+            (Status::Waiting, _) if time.is_none() => (
+                Reason::Deferred,
+                "a worker has deferred the message, and must ask for it by its number".to_owned(),
+            ),
             (Status::Waiting, _) if message.deliveries == 0 => {
                 (Reason::Scheduled, format!("the producer delayed the message until {when}"))
             }
@@ -132,7 +136,7 @@ impl Queue {
         } else if self.lease_room() == 0 {
             let text = format!("leased messages: {leased}; raise max.in.flight to allow more");
             Explanation::new(Reason::InFlightFull, text)
-        } else if leased == 0 && self.waiters.is_empty() {
+        } else if leased == 0 && self.waiters.is_empty() && self.session_waiters.is_empty() {
             Explanation::new(Reason::NoWorker, "no worker asks for messages: start one")
         } else if ahead > 0 {
             Explanation::new(Reason::NotReached, format!("records before this one: {ahead}"))

@@ -35,6 +35,10 @@ pub(super) struct Index {
     /// The dead letters that the dead-letter topic still needs.
     pub(super) uncopied: BTreeSet<Offset>,
     pub(super) keys: Keys,
+    /// The number of deferred messages that are not leased.
+    pub(super) deferred: usize,
+    /// In a queue with sessions: the living messages whose key is unknown or unusable.
+    pub(super) keyless: OffsetMap<()>,
 }
 
 #[derive(Clone, Debug)]
@@ -66,7 +70,17 @@ impl Index {
         policy: &Policy,
         now: Duration,
     ) {
+        if policy.has_sessions
+            && message.key.is_none()
+            && !matches!(message.state, State::Dead { .. })
+        {
+            self.keyless.insert(offset, ());
+        }
         let role = match message.state {
+            State::Deferred => {
+                self.deferred += 1;
+                Role::Busy
+            }
             State::Ready if policy.is_suspect(message) => Role::Suspect,
             State::Ready => Role::Ready,
             State::Leased { lease_ms } => {
@@ -96,7 +110,9 @@ impl Index {
     }
 
     pub(super) fn remove(&mut self, offset: Offset, message: &Message, policy: &Policy) {
+        self.keyless.remove(offset);
         match message.state {
+            State::Deferred => self.deferred -= 1,
             State::Ready => {
                 self.ready.remove(offset);
                 self.suspects.remove(offset);

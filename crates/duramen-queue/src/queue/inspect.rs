@@ -24,7 +24,7 @@ impl Queue {
     pub(super) fn summary(&self, round: &mut Round<'_>) -> Result<Box<Summary>, ReadError> {
         let (index, ledger) = (&self.index, &self.ledger);
         let due = index.waiting.range(..(round.now.reached, Offset::ZERO)).count();
-        let waiting = index.waiting.len() - due;
+        let waiting = index.waiting.len() - due + index.deferred;
         let not_ready = waiting + index.leases.len() + index.dead.len() + index.keys.parked;
         let holders = index.leases.values().filter_map(|lease| lease.worker.as_deref());
         let takers =
@@ -139,6 +139,7 @@ impl Queue {
         match message.state {
             State::Leased { .. } => Status::Leased,
             State::Dead { .. } => Status::Dead,
+            State::Deferred => Status::Waiting,
             State::Waiting { due } if due >= now.reached => Status::Waiting,
             State::Waiting { .. } | State::Ready => match self.index.blocker(offset, message) {
                 Some(head) if head.role == Role::Dead => Status::Parked,
@@ -159,7 +160,7 @@ impl Queue {
             now.time.saturating_add_millis(left_ms.try_into().unwrap_or(i64::MAX))
         });
         let (time, cause) = match message.state {
-            State::Ready | State::Leased { .. } => (lease_end, None),
+            State::Deferred | State::Ready | State::Leased { .. } => (lease_end, None),
             State::Waiting { due } => (Some(due), None),
             State::Dead { cause, at, .. } => (Some(at), Some(cause)),
         };

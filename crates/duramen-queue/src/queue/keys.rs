@@ -54,6 +54,17 @@ impl Keys {
         self.lines.get(&key)?.head()
     }
 
+    /// Returns the first message of each key.
+    pub(super) fn heads(&self) -> impl Iterator<Item = Head> {
+        self.lines.values().filter_map(Line::head)
+    }
+
+    /// Returns the leased messages of a key.
+    pub(super) fn leased(&self, key: NonZeroU64) -> Vec<Offset> {
+        let places = self.lines.get(&key).into_iter().flat_map(|line| line.messages.keys());
+        places.take_while(|(rank, _)| *rank == Rank::Leased).map(|(_, offset)| *offset).collect()
+    }
+
     /// Returns the first message that is not leased.
     pub(super) fn first_unleased(&self, key: NonZeroU64) -> Option<Head> {
         let mut rest = self.lines.get(&key)?.messages.range((Rank::Started, Offset::ZERO)..);

@@ -22,7 +22,12 @@ impl Queue {
     }
 
     fn first_of_key(&self, message: &Message, rank: Rank) -> Option<Offset> {
-        self.index.keys.first_of(message.key?, rank, Offset::ZERO)
+        // The holder of a session settles its messages in any order.
+        self.index.keys.first_of(
+            message.key.filter(|_| !self.policy.has_sessions)?,
+            rank,
+            Offset::ZERO,
+        )
     }
 
     /// Whether a message follows one of its key that has this rank.
@@ -52,7 +57,9 @@ impl Queue {
 
     /// Takes back the later messages of a series, if they must wait for a message that has failed.
     pub(super) fn break_series(&mut self, round: &mut Round<'_>, failed: Offset) {
-        let waiting = self.message(failed).filter(|it| self.policy.is_ordered(it));
+        let waiting = self
+            .message(failed)
+            .filter(|it| self.policy.is_ordered(it) && !self.policy.has_sessions);
         let Some(key) = waiting.and_then(|it| it.key) else { return };
         while let Some(offset) = self.index.keys.first_of(key, Rank::Leased, failed)
             && let Some(message) = self.message(offset)

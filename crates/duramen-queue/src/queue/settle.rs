@@ -43,6 +43,14 @@ impl Queue {
         }
         let is_leased = matches!(message.state, State::Leased { .. });
         let settled = match outcome {
+            _ if self.policy.is_strict && message.is_unanswered && !is_leased => Settled::LeaseLost,
+            // The lease lasts as long as the lock of its session.
+            Outcome::Extend(_) | Outcome::Resume(_) if self.policy.has_sessions && is_leased => {
+                Settled::Accepted
+            }
+            Outcome::Return(headers, fate) => {
+                self.give_back(round, ticket, (id, message), headers, fate)?
+            }
             Outcome::DoneInTurn
                 if self.follows(offset, &message, Rank::Leased)
                     || self.follows(offset, &message, Rank::Started) =>
@@ -75,7 +83,7 @@ impl Queue {
     }
 
     /// Applies the outcome of a message's latest delivery.
-    fn apply(
+    pub(super) fn apply(
         &mut self,
         round: &mut Round<'_>,
         ticket: Ticket,
@@ -182,7 +190,7 @@ impl Queue {
     }
 
     /// Counts a failure, and schedules the next attempt unless this was the last one.
-    fn fail(
+    pub(super) fn fail(
         &mut self,
         round: &mut Round<'_>,
         offset: Offset,

@@ -13,7 +13,7 @@ use crate::round::{Phase, Round};
 const NOTIFY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How often waiting calls check whether other queues have made room in a full partition.
-const ROOM_INTERVAL: Duration = Duration::from_millis(250);
+pub(super) const ROOM_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A call that waits for messages.
 #[derive(Debug)]
@@ -62,7 +62,9 @@ impl Queue {
 
     pub(crate) fn withdraw(&mut self, ticket: Ticket) -> bool {
         let place = self.waiters.iter().position(|waiter| waiter.ticket == ticket);
-        place.and_then(|place| self.waiters.remove(place)).is_some() || self.claims.withdraw(ticket)
+        place.and_then(|place| self.waiters.remove(place)).is_some()
+            || self.claims.withdraw(ticket)
+            || self.session_waiters.extract_if(.., |it| it.ticket == ticket).count() > 0
     }
 
     pub(super) fn leave(&mut self, round: &mut Round<'_>, worker: &str) -> Reply {

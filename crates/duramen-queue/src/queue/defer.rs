@@ -1,0 +1,123 @@
+//! Messages that a worker returns with new headers, or sets aside until it asks for them.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use duramen_types::Offset;
+
+use super::locks::WITH_THE_LOCK;
+use super::{CallError, Queue};
+use crate::call::{DeliveryId, Fate, Outcome, Reply, Settled, Taken, Ticket};
+use crate::error::{QueueError, ReadError};
+use crate::format::{Attachment, LedgerChange, Message, State};
+use crate::limits;
+use crate::records::Found;
+use crate::report::Counted;
+use crate::round::{Phase, Round};
+use crate::session_call::SessionLock;
+
+impl Queue {
+    /// Applies [`Outcome::Return`] to the latest delivery of a message.
+    pub(super) fn give_back(
+        &mut self,
+        round: &mut Round<'_>,
+        ticket: Ticket,
+        (id, message): (DeliveryId, Message),
+        headers: Vec<(String, Option<Bytes>)>,
+        mut fate: Fate,
+    ) -> Result<Settled, ReadError> {
+        let is_leased = matches!(message.state, State::Leased { .. });
+        if is_leased && !headers.is_empty() {
+            // The entry gets a copy of the whole record.
+            if !round.has_budget(Phase::Prepare) {
+                return Ok(Settled::OutboxFull);
+            }
+            if !self.change_headers(round, id.offset, headers.into_iter().collect())? {
+                fate =
+                    Fate::Reject("the message would be too large with its new headers".to_owned());
+            }
+        }
+        let outcome = match fate {
+            Fate::Retry => Outcome::Retry { delay: None, error: String::new() },
+            Fate::Reject(error) => Outcome::Reject { error },
+            Fate::Defer if is_leased || message.state == State::Deferred => {
+                self.set(
+                    round,
+                    id.offset,
+                    Message { state: State::Deferred, is_unanswered: false, ..message },
+                );
+                return Ok(Settled::Accepted);
+            }
+            Fate::Defer => return Ok(Settled::LeaseLost),
+        };
+        self.apply(round, ticket, id, message, outcome)
+    }
+
+    /// Returns `false` if the record could no longer be delivered.
+    fn change_headers(
+        &self,
+        round: &mut Round<'_>,
+        offset: Offset,
+        headers: BTreeMap<String, Option<Bytes>>,
+    ) -> Result<bool, ReadError> {
+        let Found::Record(mut stored) = self.record(round, offset)? else { return Ok(true) };
+        stored.record.headers.retain(|(name, _)| !headers.contains_key(name));
+        stored.record.headers.extend(headers.into_iter().filter(|(_, value)| value.is_some()));
+        let fits = stored.record.memory_bytes() <= limits::MESSAGE_BYTES_MAX;
+        if fits {
+            round.attach(self.id, offset, Attachment::Record(stored));
+        }
+        Ok(fits)
+    }
+
+    pub(super) fn recall(
+        &mut self,
+        round: &mut Round<'_>,
+        mut offsets: Vec<Offset>,
+        lock: Option<SessionLock>,
+    ) -> Result<Taken, CallError> {
+        self.check_sessions(lock.is_some())?;
+        let session = lock.map(|lock| self.held(round, &lock)).transpose()?;
+        offsets.sort_unstable();
+        offsets.dedup();
+        if offsets.len() > self.lease_room() {
+            return Err(QueueError::invalid("offsets", "would exceed max.in.flight").into());
+        }
+        let (mut found, mut bytes) = (Vec::new(), 0);
+        for offset in offsets {
+            let message = self.message(offset).filter(|it| {
+                it.state == State::Deferred && (session.is_none() || it.key == session)
+            });
+            let message = message.ok_or(QueueError::NotDeferred(offset))?;
+            let mut record = self
+                .deliverable(round, offset, message)?
+                .ok_or(QueueError::NotDeferred(offset))?
+                .record;
+            // Each record may come from another batch.
+            record.copy_out();
+            bytes += record.memory_bytes();
+            if !found.is_empty()
+                && (bytes > limits::REPLY_BYTES_MAX || !round.has_budget(Phase::Deliver))
+            {
+                return Err(QueueError::invalid(
+                    "offsets",
+                    format!("name too much for one call: ask for {} messages", found.len()),
+                )
+                .into());
+            }
+            found.push((message, record));
+        }
+        self.write(round, LedgerChange::Worker(String::new()));
+        let lease = if session.is_some() { WITH_THE_LOCK } else { self.policy.lease };
+        let deliveries = found
+            .into_iter()
+            .map(|(message, record)| self.deliver(round, message, record, lease, None))
+            .collect();
+        let lease = session.map_or(lease, |key| self.locks.left(key, round.now.monotonic));
+        Ok(Taken { deliveries, lease, ..Taken::default() })
+    }
+
+    pub(super) fn count_deferred(&self) -> Reply {
+        Reply::Counted(Counted { selected: self.index.deferred as u64, ..Counted::default() })
+    }
+}

@@ -1,0 +1,219 @@
+//! Grants, renews and ends the locks of sessions.
+//!
+//! A lock is in the ledger before its worker hears of it. Only its end is in the leader's memory, and
+//! a new leader restarts it, so it never ends earlier than its worker was told.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
+use std::time::Duration;
+
+use super::session_waiters::Wish;
+use super::{CallError, Queue};
+use crate::call::{Reply, Ticket};
+use crate::error::QueueError;
+use crate::format::{LedgerChange, Lock, Message, Session, State};
+use crate::ledger::Ledger;
+use crate::limits;
+use crate::policy::key_hash;
+use crate::round::{Phase, Round};
+use crate::session_call::{Granted, SessionAction, SessionCall, SessionLock, SessionReply};
+
+/// The lease of a session's message, which the end of the lock cuts short.
+pub(super) const WITH_THE_LOCK: Duration = Duration::from_millis(u32::MAX as u64);
+
+/// When each lock ends, on the monotonic clock.
+#[derive(Debug, Default)]
+pub(super) struct Locks {
+    ends: BTreeMap<NonZeroU64, Duration>,
+    by_end: BTreeSet<(Duration, NonZeroU64)>,
+    by_token: BTreeMap<u64, NonZeroU64>,
+}
+
+impl Locks {
+    pub(super) fn of(ledger: &Ledger, now: Duration) -> Self {
+        let mut locks = Self::default();
+        for (key, session) in &ledger.sessions.all {
+            session.lock.iter().for_each(|lock| locks.start(*key, *lock, now));
+        }
+        locks
+    }
+
+    fn start(&mut self, key: NonZeroU64, lock: Lock, now: Duration) {
+        self.remove(key, lock);
+        let end = now + Duration::from_millis(lock.lease_ms.into());
+        self.ends.insert(key, end);
+        self.by_end.insert((end, key));
+        self.by_token.insert(lock.token, key);
+    }
+
+    fn remove(&mut self, key: NonZeroU64, lock: Lock) {
+        if let Some(end) = self.ends.remove(&key) {
+            self.by_end.remove(&(end, key));
+        }
+        self.by_token.remove(&lock.token);
+    }
+
+    pub(super) fn contains(&self, key: NonZeroU64) -> bool {
+        self.ends.contains_key(&key)
+    }
+
+    pub(super) fn left(&self, key: NonZeroU64, now: Duration) -> Duration {
+        self.ends.get(&key).map_or(Duration::ZERO, |end| end.saturating_sub(now))
+    }
+
+    pub(super) fn due(&self) -> Option<Duration> {
+        self.by_end.first().map(|(end, _)| *end)
+    }
+}
+
+impl Queue {
+    /// Returns `None` if the call waits.
+    pub(super) fn answer_session(
+        &mut self,
+        round: &mut Round<'_>,
+        ticket: Ticket,
+        call: SessionCall,
+    ) -> Result<Option<Reply>, CallError> {
+        self.check_sessions(true)?;
+        let wait = call.wait();
+        let (lock, action) = match call {
+            SessionCall::Accept(accept) => {
+                self.add_session_waiter(round, ticket, wait, Wish::Accept(accept));
+                return Ok(None);
+            }
+            SessionCall::List { since, skip } => {
+                return Ok(Some(Reply::Session(SessionReply::Names(
+                    self.session_names(round, since, skip)?,
+                ))));
+            }
+            SessionCall::Held(lock, action) => (lock, action),
+        };
+        let key = self.held(round, &lock);
+        Ok(match action {
+            SessionAction::Take(take, open) => {
+                self.release_lost(round, key?, &open.into_iter().collect());
+                self.add_session_waiter(round, ticket, wait, Wish::Messages(lock, Some(take)));
+                None
+            }
+            SessionAction::Watch(_) => {
+                self.add_session_waiter(round, ticket, wait, Wish::Messages(lock, None));
+                None
+            }
+            SessionAction::Renew => Some(Reply::Session(SessionReply::Granted(
+                self.start_lock(round, self.session(key?)),
+            ))),
+            SessionAction::Release => {
+                key.into_iter().for_each(|key| self.unlock(round, key, false));
+                Some(Reply::Done)
+            }
+            SessionAction::GetState => {
+                Some(Reply::Session(SessionReply::State(self.state(round, key?)?)))
+            }
+            SessionAction::SetState(state) => {
+                self.set_state(round, key?, state)?;
+                Some(Reply::Done)
+            }
+        })
+    }
+
+    /// Checks that a call expects the kind of queue that this is.
+    pub(super) fn check_sessions(&self, expects_them: bool) -> Result<(), QueueError> {
+        match (self.policy.has_sessions, expects_them) {
+            (true, false) => Err(QueueError::invalid(
+                "queue",
+                "has sessions=on, so its workers must accept a session",
+            )),
+            (false, true) => Err(QueueError::invalid("queue", "needs the setting sessions=on")),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the hashed key of a session, if the lock is valid.
+    pub(super) fn held(
+        &self,
+        round: &Round<'_>,
+        lock: &SessionLock,
+    ) -> Result<NonZeroU64, QueueError> {
+        let key = key_hash(&lock.name);
+        let is_valid = self.locks.by_token.get(&lock.token) == Some(&key)
+            && !self.locks.left(key, round.now.monotonic).is_zero();
+        is_valid.then_some(key).ok_or(QueueError::SessionLost)
+    }
+
+    pub(super) fn session(&self, key: NonZeroU64) -> Session {
+        self.ledger.sessions.all.get(&key).cloned().unwrap_or_default()
+    }
+
+    /// Restarts the lock that an earlier attempt of a call has got.
+    pub(super) fn lock_again(&mut self, round: &mut Round<'_>, token: u64) -> Option<Granted> {
+        self.start_lock(round, self.session(*self.locks.by_token.get(&token)?))
+    }
+
+    /// Returns `None` if the session is locked.
+    pub(super) fn lock(
+        &mut self,
+        round: &mut Round<'_>,
+        name: &[u8],
+        token: u64,
+        lease: Option<Duration>,
+    ) -> Result<Option<Granted>, QueueError> {
+        let key = key_hash(name);
+        if self.locks.contains(key) {
+            return Ok(None);
+        }
+        let is_full =
+            round.open_messages + limits::SESSION_WEIGHT > limits::PARTITION_OPEN_MESSAGES_MAX;
+        if self.locks.ends.len() >= limits::LOCKED_SESSIONS_MAX
+            || (is_full && !self.ledger.sessions.all.contains_key(&key))
+        {
+            return Err(QueueError::TooManySessions);
+        }
+        let lease_ms =
+            u32::try_from(lease.unwrap_or(self.policy.lease).as_millis()).unwrap_or(u32::MAX);
+        Ok(self.start_lock(
+            round,
+            Session {
+                name: name.to_vec(),
+                lock: Some(Lock { token, lease_ms }),
+                ..self.session(key)
+            },
+        ))
+    }
+
+    /// A renewal is committed too, because a deposed leader must not extend a lock.
+    fn start_lock(&mut self, round: &mut Round<'_>, session: Session) -> Option<Granted> {
+        let (key, lock, name) = (key_hash(&session.name), session.lock?, session.name.clone());
+        self.locks.start(key, lock, round.now.monotonic);
+        self.write(round, LedgerChange::Session(key, Box::new(session)));
+        Some(Granted {
+            lock: SessionLock { name, token: lock.token },
+            lease: Duration::from_millis(lock.lease_ms.into()),
+            waited: Duration::ZERO,
+        })
+    }
+
+    pub(super) fn expire_locks(&mut self, round: &mut Round<'_>) {
+        while round.has_budget(Phase::Prepare)
+            && let Some(&(end, key)) = self.locks.by_end.first()
+            && end <= round.now.monotonic
+        {
+            self.unlock(round, key, true);
+        }
+    }
+
+    fn unlock(&mut self, round: &mut Round<'_>, key: NonZeroU64, is_expired: bool) {
+        for (place, offset) in self.index.keys.leased(key).into_iter().enumerate() {
+            let Some(message) = self.message(offset) else { continue };
+            let message = Message { is_unanswered: true, ..message };
+            // The worker may not have reached the later messages.
+            if is_expired && place == 0 {
+                self.fail(round, offset, message, None);
+            } else {
+                self.set(round, offset, Message { state: State::Ready, ..message });
+            }
+        }
+        let mut session = self.session(key);
+        session.lock.take().into_iter().for_each(|lock| self.locks.remove(key, lock));
+        self.write(round, LedgerChange::Session(key, Box::new(session)));
+    }
+}

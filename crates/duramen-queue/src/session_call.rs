@@ -1,0 +1,125 @@
+//! The calls about sessions. Like all [calls](crate::Call), each can be repeated if its reply is lost.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use duramen_types::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use crate::call::{DeliveryId, Take, at_most, check_lease};
+use crate::error::QueueError;
+use crate::limits;
+
+/// A call to a queue with sessions. A session is the messages of one key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SessionCall {
+    /// Locks a session. Returns [`SessionReply::Granted`].
+    Accept(Accept),
+    /// Uses a locked session. Fails with [`QueueError::SessionLost`] once the lock has ended.
+    Held(SessionLock, SessionAction),
+    /// Returns a page of [`SessionReply::Names`], in a fixed order.
+    List {
+        /// Lists the sessions whose state was stored since then; `None` lists those with messages.
+        since: Option<Timestamp>,
+        /// The number of sessions before the page.
+        skip: usize,
+    },
+}
+
+/// A worker's request for a session.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Accept {
+    /// The session's key; `None` for the free session with the oldest message.
+    pub name: Option<Vec<u8>>,
+    /// A random number, which identifies the lock and a repeated call.
+    pub token: u64,
+    /// How long the lock lasts without a renewal; `None` for the queue's lease.
+    pub lease: Option<Duration>,
+    /// How long to wait for a session to be free.
+    pub wait: Duration,
+}
+
+/// The proof that a worker holds a session.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SessionLock {
+    /// The session's key.
+    pub name: Vec<u8>,
+    /// The token of the [`Accept`].
+    pub token: u64,
+}
+
+/// What the holder of a session does.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SessionAction {
+    /// Leases the next messages for as long as the lock lasts. Returns [`crate::Reply::Taken`].
+    ///
+    /// The list has the worker's unsettled deliveries. All others return to the session first, so a
+    /// lost reply leaves no gap.
+    Take(Take, Vec<DeliveryId>),
+    /// Waits up to this long for a message. Returns [`crate::Reply::Available`].
+    Watch(Duration),
+    /// Restarts the lock. Returns [`SessionReply::Granted`].
+    Renew,
+    /// Ends the lock, if it still exists, and releases its messages. Returns [`crate::Reply::Done`].
+    Release,
+    /// Returns [`SessionReply::State`].
+    GetState,
+    /// Replaces or deletes the state. Returns [`crate::Reply::Done`].
+    SetState(Option<Bytes>),
+}
+
+/// The result of a [`SessionCall`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SessionReply {
+    /// `None` if no session had a message and was free in time.
+    Granted(Option<Granted>),
+    /// The stored state.
+    State(Option<Bytes>),
+    /// The keys of sessions.
+    Names(Vec<Vec<u8>>),
+}
+
+/// A new or renewed lock. It lasts until at least `waited + lease` after the call began.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Granted {
+    /// The lock.
+    pub lock: SessionLock,
+    /// Its length.
+    pub lease: Duration,
+    /// How long the call waited for it.
+    pub waited: Duration,
+}
+
+impl SessionCall {
+    pub(crate) fn check(&self) -> Result<(), QueueError> {
+        let check_name =
+            |name: &[u8]| at_most("session", name.len(), limits::SESSION_NAME_BYTES_MAX, "bytes");
+        match self {
+            Self::Accept(it) => {
+                check_name(it.name.as_deref().unwrap_or_default()).and(check_lease(it.lease))
+            }
+            Self::Held(lock, action) => check_name(&lock.name).and(match action {
+                SessionAction::Take(take, open) => {
+                    at_most("worker", take.worker.len(), limits::WORKER_NAME_BYTES_MAX, "bytes")
+                        .and(at_most("unsettled", open.len(), limits::CALL_MESSAGES_MAX, "items"))
+                }
+                SessionAction::SetState(Some(state)) => {
+                    at_most("state", state.len(), limits::SESSION_STATE_BYTES_MAX, "bytes")
+                }
+                _ => Ok(()),
+            }),
+            Self::List { .. } => Ok(()),
+        }
+    }
+
+    pub(crate) const fn wait(&self) -> Duration {
+        match self {
+            Self::Accept(Accept { wait, .. })
+            | Self::Held(
+                _,
+                SessionAction::Take(Take { wait, .. }, _) | SessionAction::Watch(wait),
+            ) => *wait,
+            _ => Duration::ZERO,
+        }
+    }
+}
