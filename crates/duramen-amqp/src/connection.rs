@@ -9,8 +9,8 @@ use amq_protocol::protocol::AMQPClass;
 use amq_protocol::protocol::connection::{AMQPMethod as Method, Close, CloseOk, UpdateSecretOk};
 use duramen_env::{Connection, TaskHandle};
 use duramen_net::limits::AUTHENTICATION_TIMEOUT;
-use duramen_net::{Account, Remote};
-use tokio::io::{AsyncRead, BufReader};
+use duramen_net::{Account, Guest, Opened, Remote};
+use tokio::io::{AsyncRead, AsyncReadExt as _, BufReader};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
@@ -23,10 +23,35 @@ use crate::limits;
 use crate::node::Node;
 use crate::reader::{Command, Reader};
 
-/// Serves a connection until the client closes it, an error occurs, or the node stops.
-pub(crate) async fn serve(
+/// Admits a connection, and serves it unless it speaks the guest's protocol.
+pub(crate) async fn accept(
     node: Arc<Node>,
+    guest: Arc<dyn Guest>,
     stream: Connection,
+    peer: SocketAddr,
+    mut stopping: watch::Receiver<bool>,
+) -> Result<(), Failure> {
+    let opening = async {
+        let (mut connection, remote) = node.broker.gate().acceptor().accept(stream, peer).await?;
+        let mut start = [0; 8];
+        timeout(AUTHENTICATION_TIMEOUT, connection.read_exact(&mut start)).await??;
+        Ok(Opened { start, connection, remote })
+    };
+    let opened = tokio::select! {
+        opened = opening => opened.map_err(lost)?,
+        () = stopped(&mut stopping) => return Ok(()),
+    };
+    if !guest.claims(opened.start) {
+        return Box::pin(serve(node, opened, peer, stopping)).await;
+    }
+    guest.serve(opened, stopping).await;
+    Ok(())
+}
+
+/// Serves a connection until the client closes it, an error occurs, or the node stops.
+async fn serve(
+    node: Arc<Node>,
+    stream: Opened,
     peer: SocketAddr,
     mut stopping: watch::Receiver<bool>,
 ) -> Result<(), Failure> {
@@ -88,13 +113,12 @@ async fn stopped(stopping: &mut watch::Receiver<bool>) {
 
 async fn open(
     node: &Node,
-    stream: Connection,
+    Opened { start, connection, remote }: Opened,
     peer: SocketAddr,
 ) -> Result<Option<(BufReader<Connection>, Arc<Remote>, Agreement)>, Failure> {
-    let (stream, remote) =
-        node.broker.gate().acceptor().accept(stream, peer).await.map_err(lost)?;
-    let mut stream = BufReader::new(stream);
-    let agreed = timeout(AUTHENTICATION_TIMEOUT, handshake::run(&mut stream, node, &remote, peer));
+    let mut stream = BufReader::new(connection);
+    let agreed =
+        timeout(AUTHENTICATION_TIMEOUT, handshake::run(&mut stream, start, node, &remote, peer));
     match agreed.await.map_err(|elapsed| lost(elapsed.into()))? {
         Ok(agreed) => Ok(agreed.map(|agreement| (stream, remote, agreement))),
         Err(failure) => {

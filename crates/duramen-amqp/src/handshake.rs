@@ -44,13 +44,13 @@ pub(crate) struct Peer {
 /// Returns `None` if the client speaks another protocol. It is then told the supported version.
 pub(crate) async fn run(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    header: [u8; 8],
     node: &Node,
     remote: &Remote,
     address: SocketAddr,
 ) -> Result<Option<Agreement>, Failure> {
     let broker = &node.broker;
-    let mut header = [0; PROTOCOL_HEADER.len()];
-    stream.read_exact(&mut header).await.map_err(lost)?;
+
     if header != PROTOCOL_HEADER {
         return write(stream, &PROTOCOL_HEADER).await.map(|()| None);
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use duramen_broker::Broker;
 use duramen_env::{Boxed, Env, Listener};
-use duramen_net::{Admitted, Incoming};
+use duramen_net::{Admitted, Guest, Incoming};
 use futures::future::{FutureExt as _, select};
 
 use crate::node::Node;
@@ -30,6 +30,7 @@ pub fn serve<'a>(
     listener: Arc<dyn Listener>,
     broker: Arc<Broker>,
     options: AmqpOptions,
+    guest: Arc<dyn Guest>,
     shutdown: Boxed<'a>,
 ) -> Boxed<'a> {
     Box::pin(async move {
@@ -47,9 +48,10 @@ pub fn serve<'a>(
         let mut ending: Boxed<'_> = Box::pin(select(shutdown, Box::pin(announced)).map(drop));
         while let Some(admitted) = incoming.next(&mut ending).await {
             let Admitted { connection: stream, peer, stopping, .. } = admitted;
-            let node = Arc::clone(&node);
+            let (node, guest) = (Arc::clone(&node), Arc::clone(&guest));
             env.tasks.connection("amqp-connection", async move {
-                if let Err(error) = Box::pin(connection::serve(node, stream, peer, stopping)).await
+                if let Err(error) =
+                    Box::pin(connection::accept(node, guest, stream, peer, stopping)).await
                 {
                     tracing::debug!(%peer, %error, "closed the connection of an AMQP client");
                 }

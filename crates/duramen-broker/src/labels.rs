@@ -127,6 +127,7 @@ pub fn topic_name(queue: &str, level: usize) -> String {
 }
 
 /// Returns whether a topic was created for a queue of this name.
-pub(crate) fn is_topic_of(topic: &Topic, queue: &str) -> bool {
+#[must_use]
+pub fn is_topic_of(topic: &Topic, queue: &str) -> bool {
     topic.settings.get(CREATED_FOR).is_some_and(|it| it == queue)
 }

@@ -26,6 +26,7 @@ use crate::incoming::{Accepted, Admitted, Incoming};
 use crate::limits;
 use crate::memory::{Account, ClientMemory, charged};
 use crate::remote::Remote;
+use crate::shared_port::Opened;
 
 /// The protocol of a listener.
 pub trait Handler: Send + Sync + 'static {
@@ -174,6 +175,18 @@ pub async fn serve<H: Handler>(
         });
     }
     incoming.close().await;
+}
+
+/// Serves a connection that another listener has admitted.
+pub async fn serve_opened<H: Handler>(
+    opened: Opened,
+    memory: &Arc<ClientMemory>,
+    handler: Arc<H>,
+    stopping: watch::Receiver<bool>,
+) {
+    let session =
+        Session { handler, remote: Arc::clone(&opened.remote), account: Account::open(memory) };
+    session.serve(Box::new(Accepted::new(opened.rewound())), stopping).await;
 }
 
 /// The limits for the head of a request.

@@ -27,6 +27,8 @@ mod remote;
 #[cfg(feature = "server")]
 mod server;
 #[cfg(feature = "server")]
+mod shared_port;
+#[cfg(feature = "server")]
 mod side;
 #[cfg(feature = "tls")]
 pub mod tls;
@@ -46,6 +48,8 @@ pub use places::{Occupant, Place, Places, Share};
 pub use remote::{Certificate, Remote};
 #[cfg(feature = "server")]
 pub use server::{ServerOptions, serve};
+#[cfg(feature = "server")]
+pub use shared_port::{Guest, Opened};
 #[cfg(feature = "server")]
 pub use side::Side;
 pub use tls_error::TlsError;

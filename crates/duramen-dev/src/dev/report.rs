@@ -38,6 +38,7 @@ impl Reporter {
             for (protocol, address) in node.protocols() {
                 started[protocol.name()] = json!(address);
             }
+            started["servicebus"] = json!(self.service_bus(node));
             event(started);
         } else {
             line(&format!(
@@ -103,6 +104,16 @@ impl Reporter {
         output::note(&format!("faults with --seed {seed}: {}", counts.join(", ")));
     }
 
+    /// Returns a connection string. With security, the user adds a signing key.
+    fn service_bus(&self, node: &NodePlan) -> String {
+        let [_, _, amqp, _] = &node.protocols;
+        let rest = match self.scheme {
+            "https" => "KEY_ID;SharedAccessKey=SIGNING_KEY",
+            _ => "dev;SharedAccessKey=dev;UseDevelopmentEmulator=true",
+        };
+        format!("Endpoint=sb://{amqp};SharedAccessKeyName={rest}")
+    }
+
     /// The cluster is ready.
     pub(super) fn ready(&self, plan: &ClusterPlan) {
         if self.json {
@@ -142,6 +153,9 @@ impl Reporter {
             let variable = if plan.secure.is_some() { "" } else { "PUBSUB_EMULATOR_HOST=" };
             line(&format!("Pub/Sub clients: {variable}{pubsub}"));
             line(&format!("Azure Storage Queue clients: {scheme}://{azure}/devstoreaccount1"));
+        }
+        for node in plan.nodes.iter().take(1) {
+            line(&format!("Azure Service Bus clients: {}", self.service_bus(node)));
         }
         if let (Some(files), Some(node)) = (&plan.secure, plan.nodes.first()) {
             line(&format!("\n{}", files.examples(node)));

@@ -104,7 +104,7 @@ pub(crate) struct Options {
     /// Address for clients of Amazon SQS [default: off]
     #[arg(long, value_name = "HOST:PORT", help_heading = PROTOCOLS)]
     pub(super) sqs_listen: Option<String>,
-    /// Address for clients of RabbitMQ (AMQP 0-9-1) [default: off]
+    /// Address for clients of RabbitMQ (AMQP 0-9-1) and Azure Service Bus (AMQP 1.0) [default: off]
     #[arg(long, value_name = "HOST:PORT", help_heading = PROTOCOLS)]
     pub(super) amqp_listen: Option<String>,
     /// Memory for the messages of exclusive AMQP queues; 0 replicates them [default: 268435456]

@@ -19,7 +19,7 @@ pub enum Protocol {
     PubSub,
     /// Amazon SQS.
     Sqs,
-    /// AMQP 0-9-1.
+    /// AMQP 0-9-1, and on the same port AMQP 1.0 for Azure Service Bus.
     Amqp,
     /// Azure Storage Queue.
     Azure,
@@ -54,6 +54,7 @@ impl Protocol {
         shutdown: impl Future<Output = ()> + Send + 'static,
     ) -> TaskHandle<()> {
         let (own, amqp, push_hosts) = (env.clone(), config.amqp, config.push_hosts.clone());
+        let creates_entities = config.auto_create_topics;
         env.tasks.critical(self.flag(), async move {
             match self {
                 Self::PubSub => {
@@ -62,7 +63,9 @@ impl Protocol {
                 }
                 Self::Sqs => duramen_sqs::serve(&own, listener, broker, Box::pin(shutdown)).await,
                 Self::Amqp => {
-                    duramen_amqp::serve(&own, listener, broker, amqp, Box::pin(shutdown)).await
+                    let guest = duramen_servicebus::guest(&own, &broker, creates_entities);
+                    duramen_amqp::serve(&own, listener, broker, amqp, guest, Box::pin(shutdown))
+                        .await
                 }
                 Self::Azure => {
                     duramen_azure::serve(&own, listener, broker, Box::pin(shutdown)).await

@@ -1,0 +1,1 @@
+//! The administration API: HTTP with Atom XML.

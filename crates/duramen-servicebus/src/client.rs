@@ -1,0 +1,92 @@
+//! What the links of one connection share.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, Weak};
+
+use duramen_broker::{Receipt, Session};
+use duramen_env::panics::lock;
+use duramen_net::{Account, Charge, Remote};
+use duramen_queue::{DeliveryId, SessionLock};
+use duramen_types::Timestamp;
+use tokio::time::{Instant, sleep};
+
+use crate::error::{Condition, Failure};
+use crate::limits;
+use crate::link::Link;
+use crate::login::Logins;
+use crate::node::Node;
+use crate::outbox::Outbox;
+use crate::transaction::Transactions;
+
+pub(crate) struct Client {
+    pub(crate) node: Arc<Node>,
+    pub(crate) remote: Arc<Remote>,
+    pub(crate) outbox: Outbox,
+    pub(crate) frame_bytes: usize,
+    /// The memory of what the client sends.
+    pub(crate) requests: Account,
+    /// The memory of what it receives.
+    pub(crate) responses: Account,
+    pub(crate) logins: Mutex<Logins>,
+    /// Whether it has sent a token, as only the clients of Service Bus do.
+    pub(crate) has_sent_token: AtomicBool,
+    /// The links for the replies to requests, the newest last.
+    pub(crate) reply_links: Mutex<Vec<Weak<Link>>>,
+    /// By their channel and delivery id, with the client's handle of their link.
+    pub(crate) unsettled: Mutex<BTreeMap<(u16, u32), (u32, Receipt)>>,
+    /// The sessions of its receivers, by their queue and name.
+    pub(crate) sessions: Mutex<BTreeMap<(String, Vec<u8>), Held>>,
+    pub(crate) transactions: Mutex<Transactions>,
+}
+
+/// A session that a receiver has locked.
+pub(crate) struct Held {
+    pub(crate) lock: SessionLock,
+    /// The deliveries that the client has got, until the leader has their outcomes.
+    pub(crate) open: BTreeSet<DeliveryId>,
+}
+
+impl Client {
+    pub(crate) fn new(node: Arc<Node>, remote: Arc<Remote>, frame_bytes: u32) -> Self {
+        let memory = node.broker.client_memory();
+        Self {
+            requests: Account::open(memory),
+            responses: Account::open(memory),
+            node,
+            remote,
+            outbox: Outbox::default(),
+            frame_bytes: frame_bytes.clamp(limits::FRAME_BYTES_MIN, limits::FRAME_BYTES_MAX)
+                as usize,
+            logins: Mutex::default(),
+            has_sent_token: AtomicBool::new(false),
+            reply_links: Mutex::default(),
+            unsettled: Mutex::default(),
+            sessions: Mutex::default(),
+            transactions: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn now(&self) -> Timestamp {
+        self.node.env.clock.now()
+    }
+
+    /// Returns the session for one call about an entity.
+    pub(crate) fn session(&self, path: &str) -> Result<Session, Failure> {
+        lock(&self.logins).session(path, self.now())
+    }
+
+    /// Changes the size of a charge, and waits for a limited time if there is no room.
+    pub(crate) async fn reserve(&self, charge: &mut Charge, bytes: usize) -> Result<(), Failure> {
+        let mut deadline = None;
+        while !charge.resize(bytes) {
+            if Instant::now() >= *deadline.get_or_insert_with(|| Instant::now() + limits::PATIENCE)
+            {
+                return Err(Condition::Busy.because("the memory for clients is in use"));
+            }
+            self.requests.note_waiting();
+            sleep(limits::RETRY_PAUSE / 10).await;
+        }
+        Ok(())
+    }
+}

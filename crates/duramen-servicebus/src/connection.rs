@@ -1,0 +1,232 @@
+//! Serves one connection: reads its frames, and passes them to its links.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use duramen_env::TaskHandle;
+use duramen_env::panics::lock;
+use duramen_net::Opened;
+use duramen_net::limits::AUTHENTICATION_TIMEOUT;
+use fe2o3_amqp_types::definitions::Role;
+use fe2o3_amqp_types::performatives::{Attach, Close, Disposition, Performative};
+use tokio::io::AsyncRead;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use crate::channel::Channel;
+use crate::client::Client;
+use crate::error::{Condition, Failure};
+use crate::format::{self, Frames, Layer};
+use crate::link::Inlet;
+use crate::login::Grant;
+use crate::node::Node;
+use crate::settle::lock_lost;
+use crate::{handshake, limits};
+
+/// Serves a connection until the client closes it, an error occurs, or the node stops.
+pub(crate) async fn serve(
+    node: Arc<Node>,
+    opened: Opened,
+    mut stopping: watch::Receiver<bool>,
+) -> Result<(), Failure> {
+    let (input, mut output) = tokio::io::split(opened.connection);
+    let mut frames = Frames::new(input);
+    let opening = timeout(
+        AUTHENTICATION_TIMEOUT,
+        handshake::run(&node, &opened.remote, opened.start, &mut frames, &mut output),
+    );
+    let (open, session) = tokio::select! {
+        biased;
+        _ = stopping.wait_for(|stop| *stop) => return Ok(()),
+        agreed = opening => agreed.map_err(std::io::Error::from)??,
+    };
+    let client = Arc::new(Client::new(node, opened.remote, open.max_frame_size.0));
+    if session.require_identity().is_ok() {
+        lock(&client.logins).add("", Grant::unlimited(session))?;
+    }
+    let patience = open
+        .idle_time_out
+        .filter(|it| *it > 0)
+        .map_or(limits::IDLE_TIME, |it| Duration::from_millis(it.into()));
+    let (writing, heartbeat) = (Arc::clone(&client), limits::HEARTBEAT_MIN.max(patience / 3));
+    let writer = client
+        .node
+        .env
+        .tasks
+        .request("amqp1-writer", async move { writing.outbox.write(output, heartbeat).await });
+    let mut reader = Reader {
+        client: &client,
+        channels: BTreeMap::new(),
+        links: BTreeMap::new(),
+        tasks: Vec::new(),
+    };
+    let stalled = || Condition::Forced.because("the client uses memory that others need");
+    let ended = tokio::select! {
+        biased;
+        _ = stopping.wait_for(|stop| *stop) => Err(Condition::Forced.because("the node is stopping")),
+        () = client.requests.must_close() => Err(stalled()),
+        () = client.responses.must_close() => Err(stalled()),
+        failure = logged_out(&client) => Err(failure),
+        ended = Box::pin(reader.run(&mut frames)) => ended,
+    };
+    drop(timeout(limits::CLOSE_WAIT, reader.finish()).await);
+    client.outbox.send(0, &Close { error: ended.as_ref().err().map(Failure::to_wire) }, &[]);
+    client.outbox.close();
+    drop(timeout(limits::WAIT_SLICE, writer.finished()).await);
+    // Closing a socket with unread input could destroy the last frames.
+    drop(
+        timeout(limits::WAIT_SLICE, tokio::io::copy(&mut frames.input, &mut tokio::io::sink()))
+            .await,
+    );
+    ended
+}
+
+/// Completes when the last login has ended. Meanwhile, it rolls old transactions back.
+async fn logged_out(client: &Client) -> Failure {
+    while !lock(&client.logins).have_ended(client.now()) {
+        sleep(limits::CHECK_INTERVAL).await;
+        lock(&client.transactions).expire();
+    }
+    Condition::Forced.because("all tokens of the connection have expired or were withdrawn")
+}
+
+fn misplaced(what: &str) -> Failure {
+    Condition::NotAllowed.because(format!("{what} is not open, or was opened twice"))
+}
+
+struct Reader<'a> {
+    client: &'a Arc<Client>,
+    channels: BTreeMap<u16, Arc<Channel>>,
+    /// By their channel and the client's handle.
+    links: BTreeMap<(u16, u32), Inlet>,
+    /// A link finishes its work after its inlet was dropped.
+    tasks: Vec<TaskHandle<()>>,
+}
+
+impl Reader<'_> {
+    /// Returns successfully when the client closes the connection.
+    async fn run(&mut self, frames: &mut Frames<impl AsyncRead + Unpin>) -> Result<(), Failure> {
+        loop {
+            // Messages stop far earlier, so that a client can always write while it does not read.
+            let reading = async {
+                self.client.outbox.below(2 * limits::UNWRITTEN_BYTES).await;
+                frames.next(Layer::Amqp).await
+            };
+            let (number, mut body) = timeout(limits::IDLE_TIME, reading)
+                .await
+                .map_err(|_| Condition::Forced.because("the connection was idle"))??;
+            if body.is_empty() {
+                continue;
+            }
+            match format::decode(&body.split_to(format::length(&body)?))? {
+                Performative::Close(_) => return Ok(()),
+                Performative::Begin(_) if self.channels.len() >= limits::LINKS_MAX.into() => {
+                    return Err(Condition::Limit.because("the connection has too many channels"));
+                }
+                Performative::Begin(begin) if !self.channels.contains_key(&number) => {
+                    self.channels.insert(number, Channel::begin(self.client, number, &begin));
+                }
+                performative => self.pass(number, performative, body).await?,
+            }
+        }
+    }
+
+    async fn pass(
+        &mut self,
+        number: u16,
+        performative: Performative,
+        payload: Bytes,
+    ) -> Result<(), Failure> {
+        let channel =
+            Arc::clone(self.channels.get(&number).ok_or_else(|| misplaced("the channel"))?);
+        match performative {
+            Performative::Attach(attach) => self.attach(&channel, attach)?,
+            Performative::Flow(flow) => {
+                channel.take_window(&flow);
+                match flow.handle.as_ref().and_then(|it| self.links.get(&(number, it.0))) {
+                    Some(link) => link.flow(&flow),
+                    None if flow.echo => channel.flow(None),
+                    None => {}
+                }
+            }
+            Performative::Transfer(transfer) => {
+                channel.count_incoming();
+                self.links
+                    .get_mut(&(number, transfer.handle.0))
+                    .ok_or_else(|| misplaced("the link"))?
+                    .transfer(transfer, &payload)
+                    .await?;
+            }
+            Performative::Disposition(it) if it.role == Role::Receiver => {
+                self.dispose(&channel, it).await
+            }
+            Performative::Disposition(_) => {}
+            Performative::Detach(detach) => {
+                if let Some(link) = self.links.remove(&(number, detach.handle.0)) {
+                    link.detach(detach.closed);
+                }
+            }
+            Performative::End(_) => {
+                channel.end();
+                self.channels.remove(&number);
+                self.links.extract_if((number, 0)..=(number, u32::MAX), |_, _| true).for_each(drop);
+            }
+            Performative::Open(_) | Performative::Begin(_) | Performative::Close(_) => {
+                return Err(misplaced("the channel"));
+            }
+        }
+        Ok(())
+    }
+
+    fn attach(&mut self, channel: &Arc<Channel>, attach: Attach) -> Result<(), Failure> {
+        let key = (channel.number, attach.handle.0);
+        if self.links.contains_key(&key) {
+            return Err(misplaced("the link"));
+        }
+        self.tasks.retain(|task| !task.is_finished());
+        if self.tasks.len().max(self.links.len()) >= limits::LINKS_MAX.into() {
+            return Err(Condition::Limit.because("the connection has too many links"));
+        }
+        let (inlet, task) = Inlet::attach(channel, attach)?;
+        self.links.insert(key, inlet);
+        self.tasks.push(task);
+        Ok(())
+    }
+
+    async fn dispose(&self, channel: &Channel, it: Disposition) {
+        if !it.settled && it.state.as_ref().is_none_or(|state| state.is_received()) {
+            return;
+        }
+        let (number, last) = (channel.number, it.last.unwrap_or(it.first));
+        let ranges = if it.first <= last {
+            [Some((it.first, last)), None]
+        } else {
+            [Some((it.first, u32::MAX)), Some((0, last))]
+        };
+        let mut found = Vec::new();
+        for (first, last) in ranges.into_iter().flatten() {
+            found.extend(
+                lock(&self.client.unsettled)
+                    .extract_if((number, first)..=(number, last), |_, _| true),
+            );
+        }
+        if found.is_empty() && !it.settled {
+            channel.settle(&Role::Sender, &[(it.first, lock_lost(false).rejected())]);
+        }
+        for ((_, id), (handle, receipt)) in found {
+            if let Some(link) = self.links.get(&(number, handle)) {
+                link.dispose((!it.settled).then_some(id), receipt, it.state.as_ref()).await;
+            }
+        }
+    }
+
+    /// Waits until the links have stored, settled and released what they have.
+    async fn finish(self) {
+        drop(self.links);
+        for task in self.tasks {
+            drop(task.finished().await);
+        }
+    }
+}

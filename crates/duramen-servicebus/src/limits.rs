@@ -1,0 +1,97 @@
+//! Limits of the listener and the reasons for them.
+
+use std::time::Duration;
+
+/// Size of a frame, as in Azure. Each connection may buffer one.
+pub(crate) const FRAME_BYTES_MAX: u32 = 64 << 10;
+
+/// The smallest limit on frames that AMQP lets a client ask for.
+pub(crate) const FRAME_BYTES_MIN: u32 = 512;
+
+/// Size of a message or a batch, as in Azure's premium tier by default.
+pub(crate) const MESSAGE_BYTES_MAX: usize = 1 << 20;
+
+/// Size of all that precedes the body of a message, as in Azure.
+pub(crate) const PROPERTIES_BYTES_MAX: usize = 64 << 10;
+
+/// Messages in a batch, as in Azure.
+pub(crate) const BATCH_MESSAGES_MAX: usize = 4_500;
+
+/// Nesting of values. Their decoder is recursive.
+pub(crate) const DEPTH_MAX: usize = 16;
+
+/// Values that are decoded at once. One of a single byte takes a hundred in memory.
+pub(crate) const VALUES_MAX: usize = 50_000;
+
+/// Memory of the records that one transfer becomes, with the copies of rules and forwarding.
+pub(crate) const ROUTED_BYTES_MAX: usize = 32 << 20;
+
+/// Memory of the records that a link stores in one step.
+pub(crate) const STEP_BYTES: usize = 2 << 20;
+
+/// Entities through which a message is forwarded, as in Azure.
+pub(crate) const HOPS_MAX: usize = 4;
+
+/// Links of a connection, and also its channels and its tokens. Azure allows about as many.
+pub(crate) const LINKS_MAX: u16 = 5_000;
+
+/// Memory of a link without its messages.
+pub(crate) const LINK_BYTES: usize = 4 << 10;
+
+/// Length of an address, or of the name of a link.
+pub(crate) const ADDRESS_BYTES_MAX: usize = 1_024;
+
+/// Unanswered transfers on a link that sends messages.
+pub(crate) const SEND_CREDIT: u32 = 1_000;
+
+/// Unanswered requests on a link. All of them run at the same time.
+pub(crate) const REQUEST_CREDIT: u32 = 16;
+
+/// Messages that a link leases or settles in one call.
+pub(crate) const CALL_MESSAGES: usize = 1_000;
+
+/// Size of the messages that a link leases in one call.
+pub(crate) const CALL_BYTES: usize = 1 << 20;
+
+/// Messages in the answer to a peek, as in Azure.
+pub(crate) const PEEKED_MESSAGES: usize = 250;
+
+/// Deliveries that a connection remembers until they are settled. Then it forgets the oldest.
+pub(crate) const UNSETTLED_MAX: usize = 100_000;
+
+/// Unwritten bytes of a connection above which messages wait.
+pub(crate) const UNWRITTEN_BYTES: usize = 256 << 10;
+
+/// Open transactions of a connection.
+pub(crate) const TRANSACTIONS_MAX: usize = 1_000;
+
+/// Transfers in a transaction, as in Azure.
+pub(crate) const TRANSACTION_SENDS_MAX: usize = 100;
+
+/// How long a transaction may be open, as in Azure.
+pub(crate) const TRANSACTION_TIME: Duration = Duration::from_secs(120);
+
+/// A silent connection is closed after this time. Clients are told half of it. Python's client is
+/// silent while the program works on a message, which may take a lock's five minutes.
+pub(crate) const IDLE_TIME: Duration = Duration::from_secs(600);
+
+/// The shortest interval between heartbeats, whatever a client asks for.
+pub(crate) const HEARTBEAT_MIN: Duration = Duration::from_millis(100);
+
+/// How often a connection checks its logins and transactions.
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How long a call is repeated while there is no leader or no memory. Clients wait for a minute.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(25);
+
+/// The pause before such a repetition.
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+/// How long a link waits at a leader in one call that it cannot cancel.
+pub(crate) const WAIT_SLICE: Duration = Duration::from_secs(1);
+
+/// How long a receiver waits for any session if it names no time, and at most.
+pub(crate) const SESSION_WAIT: Duration = Duration::from_secs(55);
+
+/// How long the links of an ending connection may take to finish their work.
+pub(crate) const CLOSE_WAIT: Duration = Duration::from_secs(5);

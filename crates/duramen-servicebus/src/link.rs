@@ -1,0 +1,251 @@
+//! A link: its attachment, its credit and its end. The modules have the work of each kind of link.
+
+mod inlet;
+mod intake;
+mod receiver;
+mod requests;
+mod sender;
+mod session;
+
+use std::sync::{Arc, Mutex};
+
+use duramen_broker::Receipt;
+use duramen_env::panics::lock;
+use fe2o3_amqp_types::definitions::{Fields, Handle, ReceiverSettleMode, Role};
+use fe2o3_amqp_types::messaging::{FilterSet, Source, Target, TargetArchetype};
+use fe2o3_amqp_types::performatives::{Attach, Detach};
+use fe2o3_amqp_types::transaction::{Coordinator, TxnCapability};
+use serde_amqp::primitives::Array;
+use tokio::sync::watch;
+
+pub(crate) use self::inlet::Inlet;
+use crate::channel::{Channel, LinkFlow};
+use crate::client::Client;
+use crate::entity::path_of;
+use crate::error::{Condition, Failure};
+use crate::format::as_text;
+use crate::limits;
+
+/// With this, a sender names its destination. Its address is then the entity of its transactions.
+const DESTINATION: &str = "com.microsoft:transfer-destination-address";
+
+pub(crate) struct Link {
+    channel: Arc<Channel>,
+    handle: u32,
+    /// The client's handle.
+    their_handle: u32,
+    /// The entity or service at our end.
+    path: String,
+    /// The address at the client's end.
+    their_address: Option<String>,
+    /// Our `attach`, until it is sent.
+    answer: Mutex<Option<Attach>>,
+    credit: watch::Sender<Credit>,
+    /// Set when the client has left the link.
+    left: watch::Sender<Option<Leaving>>,
+    /// The deliveries that the client had not settled when it left.
+    abandoned: Mutex<Vec<Receipt>>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Credit {
+    /// The number of deliveries so far.
+    count: u32,
+    left: u32,
+    /// Whether the client wants to hear when there are no more messages.
+    drain: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Leaving {
+    Detach {
+        closed: bool,
+    },
+    /// The channel or the connection has ended.
+    Silently,
+}
+
+impl Link {
+    fn new(channel: &Arc<Channel>, theirs: &Attach) -> Result<Self, Failure> {
+        let source = theirs.source.as_ref().and_then(|it| it.address.clone());
+        let target = match theirs.target.as_deref() {
+            Some(TargetArchetype::Target(it)) => it.address.clone(),
+            _ => None,
+        };
+        let destination = theirs.properties.as_ref().and_then(|it| as_text(it.get(DESTINATION)?));
+        if [source.as_deref(), target.as_deref(), destination, Some(&theirs.name)]
+            .iter()
+            .flatten()
+            .any(|it| it.len() > limits::ADDRESS_BYTES_MAX)
+        {
+            return Err(Condition::Limit.because("the name or an address of a link is too long"));
+        }
+        let handle = channel
+            .take_handle()
+            .ok_or_else(|| Condition::Limit.because("the channel has too many links"))?;
+        let answer = answer(theirs, handle, source.clone(), target.clone());
+        let (ours, their_address, count) = match theirs.role {
+            Role::Sender => (
+                destination.map(str::to_owned).or(target),
+                source,
+                theirs.initial_delivery_count.unwrap_or(0),
+            ),
+            Role::Receiver => (source, target, 0),
+        };
+        Ok(Self {
+            channel: Arc::clone(channel),
+            handle,
+            their_handle: theirs.handle.0,
+            path: path_of(&ours.unwrap_or_default()),
+            their_address,
+            answer: Mutex::new(Some(answer)),
+            credit: watch::Sender::new(Credit { count, ..Credit::default() }),
+            left: watch::Sender::new(None),
+            abandoned: Mutex::default(),
+        })
+    }
+
+    fn client(&self) -> &Client {
+        &self.channel.client
+    }
+
+    fn accept(&self) {
+        self.accept_with(None, None);
+    }
+
+    fn accept_with(&self, filter: Option<FilterSet>, properties: Option<Fields>) {
+        let mut answer = lock(&self.answer);
+        let Some(ours) = answer.take() else { return };
+        let source = ours.source.map(|it| Box::new(Source { filter, ..*it }));
+        self.channel.send(&Attach { source, properties, ..ours });
+    }
+
+    /// Ends our side. A link that was not accepted is refused, by an `attach` without ends.
+    fn end(&self, failure: Option<Failure>) {
+        let closed = match *self.left.borrow() {
+            Some(Leaving::Silently) => return,
+            Some(Leaving::Detach { closed }) => closed,
+            None => true,
+        };
+        if let Some(ours) = lock(&self.answer).take() {
+            self.channel.send(&Attach { source: None, target: None, ..ours });
+        }
+        self.channel.send(&Detach {
+            handle: Handle(self.handle),
+            closed,
+            error: failure.map(|it| it.to_wire()),
+        });
+        self.left.send_replace(Some(Leaving::Silently));
+        self.channel.free_handle(self.handle);
+    }
+
+    fn has_left(&self) -> bool {
+        self.left.borrow().is_some()
+    }
+
+    /// Runs work that can be cancelled, until the client leaves.
+    async fn unless_left<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        let mut left = self.left.subscribe();
+        tokio::select! {
+            biased;
+            _ = left.wait_for(Option::is_some) => None,
+            done = work => Some(done),
+        }
+    }
+
+    async fn wait_for(&self, is_ready: impl Fn(&Credit) -> bool) -> Credit {
+        self.credit.subscribe().wait_for(is_ready).await.map(|it| *it).unwrap_or_default()
+    }
+
+    /// Counts a delivery. Returns `false` if there is no credit.
+    fn use_credit(&self) -> bool {
+        let mut has_some = false;
+        self.credit.send_if_modified(|it| {
+            has_some = it.left > 0;
+            (it.count, it.left) =
+                (it.count.wrapping_add(has_some.into()), it.left.saturating_sub(1));
+            false
+        });
+        has_some
+    }
+
+    /// Changes the credit, and tells the client.
+    fn announce(&self, drain: bool, change: impl FnOnce(&mut Credit)) {
+        self.credit.send_modify(|it| {
+            change(it);
+            if !self.has_left() {
+                self.channel.flow(Some(LinkFlow {
+                    handle: self.handle,
+                    count: it.count,
+                    credit: it.left,
+                    drain,
+                }));
+            }
+        });
+    }
+
+    /// Uses up the credit of a client that has asked for that.
+    fn drain(&self) {
+        self.announce(true, |it| {
+            *it = Credit { count: it.count.wrapping_add(it.left), left: 0, drain: false }
+        });
+    }
+
+    /// Sends a message, which is settled unless it has a receipt. Returns `false` if the client has left
+    /// or has taken its credit back.
+    async fn send(&self, tag: &[u8], message: &[u8], receipt: Option<Receipt>) -> bool {
+        let remember = |id| {
+            let mut unsettled = lock(&self.client().unsettled);
+            let Some(receipt) = receipt.filter(|_| !self.has_left()) else { return };
+            if unsettled.len() >= limits::UNSETTLED_MAX {
+                unsettled.pop_first();
+            }
+            unsettled.insert((self.channel.number, id), (self.their_handle, receipt));
+        };
+        self.use_credit()
+            && self
+                .unless_left(self.channel.transfer(
+                    self.handle,
+                    (tag, receipt.is_none()),
+                    message,
+                    remember,
+                ))
+                .await
+                .is_some()
+    }
+}
+
+fn answer(theirs: &Attach, handle: u32, source: Option<String>, target: Option<String>) -> Attach {
+    let sends = theirs.role == Role::Receiver;
+    let target = match theirs.target.as_deref() {
+        Some(TargetArchetype::Coordinator(_)) => {
+            let all = vec![
+                TxnCapability::LocalTransactions,
+                TxnCapability::MultiTxnsPerSsn,
+                TxnCapability::MultiSsnsPerTxn,
+            ];
+            TargetArchetype::Coordinator(Coordinator { capabilities: Some(Array(all)) })
+        }
+        _ => TargetArchetype::Target(Target { address: target, ..Target::default() }),
+    };
+    Attach {
+        name: theirs.name.clone(),
+        handle: Handle(handle),
+        role: if sends { Role::Sender } else { Role::Receiver },
+        snd_settle_mode: theirs.snd_settle_mode.clone(),
+        rcv_settle_mode: if sends {
+            theirs.rcv_settle_mode.clone()
+        } else {
+            ReceiverSettleMode::First
+        },
+        source: Some(Box::new(Source { address: source, ..Source::default() })),
+        target: Some(Box::new(target)),
+        unsettled: None,
+        incomplete_unsettled: false,
+        initial_delivery_count: sends.then_some(0),
+        max_message_size: (!sends).then_some(limits::MESSAGE_BYTES_MAX as u64),
+        offered_capabilities: None,
+        desired_capabilities: None,
+        properties: None,
+    }
+}

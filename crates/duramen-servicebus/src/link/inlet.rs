@@ -1,0 +1,163 @@
+//! Starts the task of a link, and passes the client's frames to it.
+
+use std::sync::Arc;
+
+use duramen_broker::Receipt;
+use duramen_env::panics::lock;
+use duramen_env::{Boxed, TaskHandle};
+use duramen_net::Account;
+use fe2o3_amqp_types::definitions::Role;
+use fe2o3_amqp_types::messaging::{DeliveryState, TargetArchetype};
+use fe2o3_amqp_types::performatives::{Attach, Flow, Transfer};
+use tokio::sync::mpsc;
+
+use super::intake::Assembly;
+use super::receiver::{self, Disposed, Wishes};
+use super::{Leaving, Link, requests, sender};
+use crate::channel::{Channel, remaining};
+use crate::error::{Condition, Failure};
+use crate::management::Service;
+use crate::{limits, settle};
+
+/// The reader's end of a link. Dropping it ends the link.
+pub(crate) struct Inlet {
+    link: Arc<Link>,
+    kind: Kind,
+}
+
+enum Kind {
+    Incoming(Box<Assembly>),
+    Messages(mpsc::Sender<Disposed>),
+    Replies,
+}
+
+impl Inlet {
+    pub(crate) fn attach(
+        channel: &Arc<Channel>,
+        theirs: Attach,
+    ) -> Result<(Self, TaskHandle<()>), Failure> {
+        let node = &channel.client.node;
+        // An idle link must not make its connection look stalled.
+        let mut charge = Account::open(node.broker.client_memory()).empty();
+        if !charge.resize(limits::LINK_BYTES) {
+            return Err(Condition::Busy.because("the memory for clients is in use"));
+        }
+        let link = Arc::new(Link::new(channel, &theirs)?);
+        let is_coordinator =
+            matches!(theirs.target.as_deref(), Some(TargetArchetype::Coordinator(_)));
+        let service =
+            if is_coordinator { Some(Service::Transactions) } else { Service::at(&link.path) };
+        let own = Arc::clone(&link);
+        let (kind, work): (_, Boxed<'static, Result<(), Failure>>) = match (&theirs.role, service) {
+            (Role::Sender, Some(service)) => {
+                let (assembly, intake) = Assembly::new(own, false);
+                (Kind::Incoming(assembly), Box::pin(requests::answer(intake, service)))
+            }
+            (Role::Sender, None) => {
+                let (assembly, intake) = Assembly::new(own, true);
+                (Kind::Incoming(assembly), Box::pin(sender::store(intake)))
+            }
+            (Role::Receiver, Some(service)) => {
+                (Kind::Replies, Box::pin(requests::offer_replies(own, service)))
+            }
+            (Role::Receiver, None) => {
+                let (sender, disposed) = mpsc::channel(limits::CALL_MESSAGES);
+                (
+                    Kind::Messages(sender),
+                    Box::pin(receiver::serve(own, Wishes::of(&theirs), disposed)),
+                )
+            }
+        };
+        let own = Arc::clone(&link);
+        let task = node.env.tasks.request("amqp1-link", async move {
+            own.end(work.await.err());
+            drop(charge);
+        });
+        Ok((Self { link, kind }, task))
+    }
+
+    pub(crate) fn flow(&self, flow: &Flow) {
+        if let (Kind::Messages(_) | Kind::Replies, Some(credit)) = (&self.kind, flow.link_credit) {
+            self.link.credit.send_modify(|it| {
+                (it.left, it.drain) =
+                    (remaining(credit, flow.delivery_count.unwrap_or(0), it.count), flow.drain)
+            });
+        }
+        if flow.echo && lock(&self.link.answer).is_none() {
+            self.link.announce(false, |_| {});
+        }
+    }
+
+    pub(crate) async fn transfer(
+        &mut self,
+        transfer: Transfer,
+        payload: &[u8],
+    ) -> Result<(), Failure> {
+        let Kind::Incoming(assembly) = &mut self.kind else {
+            return Err(Condition::NotAllowed.because("a receiver has sent a message"));
+        };
+        assembly.add(transfer, payload).await
+    }
+
+    /// Takes the outcome of a delivery. It has an id if the client waits for a confirmation.
+    pub(crate) async fn dispose(
+        &self,
+        id: Option<u32>,
+        receipt: Receipt,
+        state: Option<&DeliveryState>,
+    ) {
+        let Kind::Messages(sender) = &self.kind else { return };
+        let (client, outcome) = (self.link.client(), settle::outcome(state));
+        let answer = match state {
+            Some(state @ DeliveryState::TransactionalState(it)) => lock(&client.transactions)
+                .settle(&it.txn_id, &self.link.path, receipt, outcome)
+                .map(|()| state.clone()),
+            _ => {
+                let mut charge = client.requests.empty();
+                match client.reserve(&mut charge, outcome.bytes()).await {
+                    Ok(())
+                        if sender
+                            .send(Disposed {
+                                id,
+                                receipt,
+                                confirmation: settle::confirmation(state),
+                                outcome,
+                                _charge: charge,
+                            })
+                            .await
+                            .is_ok() =>
+                    {
+                        return;
+                    }
+                    Ok(()) => Err(settle::lock_lost(false)),
+                    Err(failure) => Err(failure),
+                }
+            }
+        };
+        self.link.channel.settle(
+            &Role::Sender,
+            id.map(|id| (id, answer.unwrap_or_else(|it| it.rejected()))).as_slice(),
+        );
+    }
+
+    pub(crate) fn detach(self, closed: bool) {
+        self.leave(Leaving::Detach { closed });
+    }
+
+    fn leave(&self, how: Leaving) {
+        let Link { channel, their_handle, left, abandoned, .. } = &*self.link;
+        let mut unsettled = lock(&channel.client.unsettled);
+        let own = unsettled
+            .extract_if((channel.number, 0)..=(channel.number, u32::MAX), |_, (handle, _)| {
+                handle == their_handle
+            });
+        lock(abandoned).extend(own.map(|(_, (_, receipt))| receipt));
+        left.send_modify(|left| *left = left.or(Some(how)));
+    }
+}
+
+impl Drop for Inlet {
+    fn drop(&mut self) {
+        self.leave(Leaving::Silently);
+    }
+}

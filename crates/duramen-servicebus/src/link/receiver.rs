@@ -1,0 +1,287 @@
+//! Delivers messages to a client's receiver, and settles them.
+//!
+//! The link watches and then takes without waiting, because a cancelled call could still lease.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use duramen_broker::limits::LONG_WAIT;
+use duramen_broker::{BrokerError, Receipt, ReceiveRequest, Received, Session};
+use duramen_env::panics::lock;
+use duramen_net::Charge;
+use duramen_queue::{Outcome, SessionLock, Standing, Take};
+use fe2o3_amqp_types::definitions::{Role, SenderSettleMode};
+use fe2o3_amqp_types::messaging::{DeliveryState, DistributionMode};
+use fe2o3_amqp_types::performatives::Attach;
+use serde_amqp::Value;
+use tokio::sync::mpsc;
+
+use super::{Link, session};
+use crate::entity::{Entity, Use};
+use crate::error::{Condition, Failure, persist};
+use crate::format::{as_integer, as_text, ids};
+use crate::limits;
+use crate::message::Shown;
+use crate::settle::{self, Verdict};
+
+/// What a receiver's `attach` asks for.
+pub(super) struct Wishes {
+    deletes: bool,
+    /// The name of a session, or none for any.
+    session: Option<Option<String>>,
+    session_wait: Duration,
+}
+
+impl Wishes {
+    pub(super) fn of(theirs: &Attach) -> Result<Self, Failure> {
+        let source = theirs.source.as_deref().cloned().unwrap_or_default();
+        let mut filters = source.filter.unwrap_or_default();
+        let session = filters.swap_remove(session::FILTER).map(|it| match it {
+            Value::Described(it) => it.value,
+            plain => plain,
+        });
+        if source.dynamic
+            || !filters.is_empty()
+            || matches!(source.distribution_mode, Some(DistributionMode::Copy))
+        {
+            return Err(Condition::NotImplemented
+                .because("temporary queues, selectors and browsing links are not supported"));
+        }
+        let timeout = theirs
+            .properties
+            .as_ref()
+            .and_then(|it| u64::try_from(as_integer(it.get("com.microsoft:timeout")?)?).ok());
+        Ok(Self {
+            deletes: theirs.snd_settle_mode == SenderSettleMode::Settled,
+            session: session.map(|it| as_text(&it).map(str::to_owned)),
+            session_wait: timeout
+                .map_or(limits::SESSION_WAIT, Duration::from_millis)
+                .min(limits::SESSION_WAIT),
+        })
+    }
+}
+
+/// A client's outcome of a delivery.
+pub(super) struct Disposed {
+    pub(super) id: Option<u32>,
+    pub(super) receipt: Receipt,
+    pub(super) outcome: Verdict,
+    pub(super) confirmation: DeliveryState,
+    pub(super) _charge: Charge,
+}
+
+pub(super) async fn serve(
+    link: Arc<Link>,
+    wishes: Result<Wishes, Failure>,
+    disposed: mpsc::Receiver<Disposed>,
+) -> Result<(), Failure> {
+    let (client, wishes) = (link.client(), wishes?);
+    let user = client.session(&link.path)?;
+    user.requests().pay(1).await;
+    let entity = Entity::open(
+        &client.node,
+        &user,
+        &link.path,
+        Use::Receive { sessions: wishes.session.is_some() },
+    )
+    .await?;
+    let held = match wishes.session {
+        Some(name) => Some(session::accept(&link, entity.name(), name, wishes.session_wait).await?),
+        None => {
+            link.accept();
+            None
+        }
+    };
+    let worker = format!(
+        "servicebus-{}-{:x}",
+        client.remote.address,
+        client.node.env.random.next_u64() >> 32
+    );
+    let receiver = Receiver { link: &link, entity, held, worker, deletes: wishes.deletes };
+    let ended = futures::future::try_join(
+        Box::pin(receiver.deliver()),
+        Box::pin(receiver.settle(disposed)),
+    )
+    .await;
+    receiver.clean_up(&user).await;
+    ended.map(drop)
+}
+
+struct Receiver<'a> {
+    link: &'a Link,
+    entity: Entity,
+    held: Option<SessionLock>,
+    worker: String,
+    deletes: bool,
+}
+
+impl Receiver<'_> {
+    /// Returns when the client has left.
+    async fn deliver(&self) -> Result<(), Failure> {
+        let (link, client) = (self.link, self.link.client());
+        let (mut entity, mut may_have_more) = (self.entity.clone(), true);
+        while let Some(credit) = link.unless_left(link.wait_for(|it| it.left > 0 || it.drain)).await
+        {
+            let user = client.session(&link.path)?;
+            entity.refresh(&client.node, &user).await?;
+            let count = (credit.left as usize).min(limits::CALL_MESSAGES);
+            if count == 0 {
+                link.drain();
+            } else if may_have_more || credit.drain {
+                link.unless_left(user.reads().wait_for_short_debt()).await;
+                let started = client.now();
+                let received = persist(|| self.take(&user, count))
+                    .await?
+                    .filter(|it| !it.taken.deliveries.is_empty());
+                may_have_more =
+                    received.as_ref().is_some_and(|it| it.taken.deliveries.len() == count);
+                match received {
+                    Some(received) => {
+                        entity.learn(&client.node, &user, &received.source).await?;
+                        self.send(&user, &entity, received, started).await?
+                    }
+                    None if credit.drain => link.drain(),
+                    // The message that was announced may be for another receiver, or over a limit.
+                    None => tokio::time::sleep(Duration::from_millis(1)).await,
+                }
+            } else {
+                tokio::select! {
+                    biased;
+                    _ = link.unless_left(link.wait_for(|it| it.drain || it.left == 0)) => {}
+                    found = persist(|| self.watch(&user, count)) => may_have_more = found?,
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn request(&self, messages_max: usize, wait: Duration) -> ReceiveRequest {
+        let take = Take {
+            worker: self.worker.clone(),
+            messages_max,
+            bytes_max: limits::CALL_BYTES,
+            wait,
+            lease: None,
+        };
+        ReceiveRequest {
+            standing: Standing { priority: 0, returns_within: limits::RETRY_PAUSE },
+            ..take.into()
+        }
+    }
+
+    async fn watch(&self, user: &Session, count: usize) -> Result<bool, BrokerError> {
+        let (queues, name) = (self.link.client().node.broker.queues(), self.entity.name());
+        match &self.held {
+            Some(held) => queues.held(user, name, held).watch(limits::CHECK_INTERVAL).await,
+            None => queues.wait_for_message(user, name, &self.request(count, LONG_WAIT)).await,
+        }
+    }
+
+    async fn take(&self, user: &Session, count: usize) -> Result<Option<Received>, BrokerError> {
+        let (client, name, request) =
+            (self.link.client(), self.entity.name(), self.request(count, Duration::ZERO));
+        let queues = client.node.broker.queues();
+        let Some(held) = &self.held else {
+            return queues.receive(user, name, &request, &client.responses).await;
+        };
+        let key = (name.to_owned(), held.name.clone());
+        let open = lock(&client.sessions)
+            .get(&key)
+            .into_iter()
+            .flat_map(|it| it.open.iter().copied())
+            .collect();
+        let received =
+            queues.held(user, name, held).receive(request.take, open, &client.responses).await?;
+        if let Some(it) = lock(&client.sessions).get_mut(&key) {
+            it.open.extend(received.taken.deliveries.iter().map(|it| it.id));
+        }
+        Ok(Some(received))
+    }
+
+    async fn send(
+        &self,
+        user: &Session,
+        entity: &Entity,
+        received: Received,
+        started: duramen_types::Timestamp,
+    ) -> Result<(), Failure> {
+        let (link, client) = (self.link, self.link.client());
+        let receipts: Vec<_> =
+            received.taken.deliveries.iter().map(|it| received.receipt(it.id)).collect();
+        let wanted = if link.has_left() {
+            0
+        } else {
+            receipts.len().min(link.credit.borrow().left as usize)
+        };
+        if self.deletes {
+            settle::delete(client, user, entity, &receipts[..wanted]).await?;
+        }
+        let mut sent = 0;
+        for (delivery, receipt) in received.taken.deliveries.iter().zip(&receipts).take(wanted) {
+            let shown = Shown::delivered(
+                entity,
+                &received,
+                delivery,
+                Some(started).filter(|_| !self.deletes),
+            );
+            let tag = ids::tag(ids::token(entity.place(&received.source), receipt));
+            // A deleted message cannot go back, so it waits for credit.
+            if self.deletes {
+                link.unless_left(link.wait_for(|it| it.left > 0)).await;
+            }
+            if !link.send(&tag, &shown.encode(), Some(*receipt).filter(|_| !self.deletes)).await {
+                break;
+            }
+            sent += 1;
+        }
+        self.release(user, &receipts[sent..]).await;
+        Ok(())
+    }
+
+    async fn release(&self, user: &Session, receipts: &[Receipt]) {
+        for part in receipts.chunks(limits::CALL_MESSAGES) {
+            settle::all(
+                self.link.client(),
+                user,
+                &self.entity,
+                part.iter().map(|it| (*it, Outcome::Release)).collect(),
+            )
+            .await;
+        }
+    }
+
+    /// Returns when the client has left, and all its outcomes are stored.
+    async fn settle(&self, mut disposed: mpsc::Receiver<Disposed>) -> Result<(), Failure> {
+        let (client, mut batch) = (self.link.client(), Vec::new());
+        while disposed.recv_many(&mut batch, limits::CALL_MESSAGES).await > 0 {
+            let user = client.session(&self.link.path)?;
+            let outcomes = batch
+                .iter_mut()
+                .map(|it| (it.receipt, std::mem::replace(&mut it.outcome, Outcome::Release)))
+                .collect();
+            let results = settle::all(client, &user, &self.entity, outcomes).await;
+            let states = batch.drain(..).zip(results).filter_map(|(it, result)| {
+                Some((
+                    it.id?,
+                    result.map_or_else(|failure| failure.rejected(), |()| it.confirmation),
+                ))
+            });
+            self.link.channel.settle(&Role::Sender, &states.collect::<Vec<_>>());
+        }
+        Ok(())
+    }
+
+    async fn clean_up(&self, user: &Session) {
+        let (client, name) = (self.link.client(), self.entity.name());
+        if let Some(held) = &self.held {
+            return session::release(self.link, user, name, held).await;
+        }
+        // A client of Service Bus can still settle by the lock token.
+        if !client.has_sent_token.load(Ordering::Relaxed) {
+            let abandoned = std::mem::take(&mut *lock(&self.link.abandoned));
+            self.release(user, &abandoned).await;
+        }
+        client.node.broker.queues().leave(user, name, &self.worker).await;
+    }
+}

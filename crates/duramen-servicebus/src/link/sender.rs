@@ -1,0 +1,64 @@
+//! Stores the messages of a client's sender. Those that arrive meanwhile share the next step.
+
+use super::intake::{Incoming, Intake};
+use crate::error::Failure;
+use crate::limits;
+use crate::routing::{Routed, Router};
+
+pub(super) async fn store(mut intake: Intake) -> Result<(), Failure> {
+    let link = std::sync::Arc::clone(&intake.link);
+    let client = link.client();
+    let mut router = Router::new(&client.node, &link.path);
+    router.check(&client.session(&link.path)?).await?;
+    intake.accept();
+    let mut arrived = Vec::new();
+    loop {
+        let count = intake.transfers.recv_many(&mut arrived, limits::SEND_CREDIT as usize).await;
+        if count == 0 {
+            return Ok(());
+        }
+        let mut transfers = arrived.drain(..).flatten().peekable();
+        while transfers.peek().is_some() {
+            step(&intake, &mut router, &mut transfers).await?;
+        }
+        intake.repay(count);
+    }
+}
+
+async fn step(
+    intake: &Intake,
+    router: &mut Router<'_>,
+    transfers: &mut impl Iterator<Item = Incoming>,
+) -> Result<(), Failure> {
+    let client = intake.link.client();
+    let session = client.session(&intake.link.path)?;
+    session.requests().pay(1).await;
+    session.writes().wait_for_short_debt().await;
+    router.refresh();
+    let (mut routed, mut results) = (Routed::default(), Vec::new());
+    while routed.bytes < limits::STEP_BYTES
+        && let Some(transfer) = transfers.next()
+    {
+        let places = match &transfer.payload {
+            Ok(_) if transfer.transaction.is_some() => Ok(0..0),
+            Ok(payload) => router.route(&session, payload, &mut routed).await,
+            Err(failure) => Err(failure.clone()),
+        };
+        results.push((transfer, places));
+    }
+    let stored = routed.store(client, &session).await;
+    let (mut states, mut unheard) = (Vec::new(), Ok(()));
+    for (transfer, places) in results {
+        let result =
+            places.and_then(|places| stored[places].iter().try_for_each(|it| it.clone().map(drop)));
+        match transfer.id {
+            Some(id) => {
+                states.push((id, result.map_or_else(|it| it.rejected(), |()| transfer.accepted())))
+            }
+            // Only the end of the link can tell this client.
+            None => unheard = unheard.and(result),
+        }
+    }
+    intake.settle(&states);
+    unheard
+}

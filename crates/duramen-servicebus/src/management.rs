@@ -1,0 +1,188 @@
+//! Answers the requests to `$cbs` and to an entity's `$management`.
+
+mod locks;
+mod messages;
+mod schedule;
+
+use std::sync::atomic::Ordering;
+
+use duramen_broker::Session;
+use duramen_env::panics::lock;
+use serde_amqp::Value;
+
+use crate::client::Client;
+use crate::entity::{Entity, Use, path_of};
+use crate::error::{Condition, Failure};
+use crate::format::{as_integer, as_text, decode, field};
+use crate::message::{Body, Message};
+use crate::{limits, rules, transaction};
+
+const MANAGEMENT: &str = "/$management";
+
+/// What a link reaches if it reaches no entity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Service {
+    Tokens,
+    Management,
+    Transactions,
+}
+
+impl Service {
+    pub(crate) fn at(path: &str) -> Option<Self> {
+        if path == "$cbs" {
+            Some(Self::Tokens)
+        } else {
+            (entity_of(path) != path).then_some(Self::Management)
+        }
+    }
+
+    /// Checks that a client may attach a link.
+    pub(crate) fn admit(self, client: &Client, path: &str) -> Result<(), Failure> {
+        match self {
+            Self::Management => client.session(path).map(drop),
+            Self::Transactions if lock(&client.logins).is_empty() => client.session("").map(drop),
+            Self::Tokens | Self::Transactions => Ok(()),
+        }
+    }
+}
+
+/// Returns a path without `/$management`.
+pub(crate) fn entity_of(path: &str) -> &str {
+    let parts = path.split_at_checked(path.len().saturating_sub(MANAGEMENT.len()));
+    parts.filter(|(_, end)| end.eq_ignore_ascii_case(MANAGEMENT)).map_or(path, |(entity, _)| entity)
+}
+
+/// The body of a reply; `None` for "no content".
+type Answer = Result<Option<Value>, Failure>;
+
+const DONE: Answer = Ok(Some(Value::Null));
+
+/// Executes a request, and returns the encoded reply.
+pub(crate) async fn reply(
+    client: &Client,
+    (service, path): (Service, &str),
+    request: &Message,
+    transaction: Option<&[u8]>,
+) -> Vec<u8> {
+    let (answer, [code, description, condition]) = match service {
+        Service::Tokens => (
+            put_token(client, request).await,
+            ["status-code", "status-description", "error-condition"],
+        ),
+        _ => (
+            manage(client, path, request, transaction).await,
+            ["statusCode", "statusDescription", "errorCondition"],
+        ),
+    };
+    let mut reply = Message::default();
+    reply.properties.correlation_id = request.properties.message_id.clone();
+    let (status, text, body) = match answer {
+        Ok(body) => (if body.is_some() { 200 } else { 204 }, "OK".to_owned(), body),
+        Err(failure) => {
+            transaction.into_iter().for_each(|id| lock(&client.transactions).fail(id, &failure));
+            let (symbol, status) = failure.condition.wire();
+            reply.application.insert(condition.to_owned(), Value::Symbol(symbol.into()));
+            (status, failure.text, None)
+        }
+    };
+    reply.application.insert(code.to_owned(), Value::Int(status.into()));
+    reply.application.insert(description.to_owned(), text.into());
+    reply.body = Body::of_value(&body.unwrap_or_default());
+    reply.encode()
+}
+
+fn property<'a>(request: &'a Message, name: &str) -> &'a str {
+    request.application.get(name).and_then(as_text).unwrap_or_default()
+}
+
+fn unknown(operation: &str) -> Failure {
+    Condition::NotImplemented.because(format!("the operation '{operation}' is not supported"))
+}
+
+async fn put_token(client: &Client, request: &Message) -> Answer {
+    let ("put-token", Body::Text(token)) = (property(request, "operation"), &request.body) else {
+        return Err(unknown(property(request, "operation")));
+    };
+    let grant = client.node.log_in(&client.remote, &String::from_utf8_lossy(token)).await?;
+    grant.session.requests().pay(1).await;
+    lock(&client.logins).add(&path_of(property(request, "name")), grant)?;
+    client.has_sent_token.store(true, Ordering::Relaxed);
+    DONE
+}
+
+async fn manage(
+    client: &Client,
+    path: &str,
+    request: &Message,
+    transaction: Option<&[u8]>,
+) -> Answer {
+    let user = client.session(path)?;
+    user.requests().admit(1).await?;
+    let call = Call { client, user, path, body: decode(&request.body.value()?)? };
+    match property(request, "operation").trim_start_matches("com.microsoft:") {
+        "update-disposition" => call.update_disposition(transaction).await,
+        _ if transaction.is_some() => Err(transaction::unsupported()),
+        "renew-lock" => call.renew_locks().await,
+        "renew-session-lock" => call.renew_session().await,
+        "get-session-state" => call.session_state().await,
+        "set-session-state" => call.set_session_state().await,
+        "get-message-sessions" => call.list_sessions().await,
+        "peek-message" => call.peek().await,
+        "receive-by-sequence-number" => call.recall().await,
+        "batch-delete-messages" => call.delete_batch().await,
+        "schedule-message" => call.schedule().await,
+        "cancel-scheduled-message" => call.unschedule().await,
+        operation @ ("add-rule" | "remove-rule" | "enumerate-rules") => {
+            let entity = call.entity().await?;
+            Box::pin(rules::manage(&client.node, &call.user, entity.name(), operation, &call.body))
+                .await
+                .map(Some)
+        }
+        operation => Err(unknown(operation)),
+    }
+}
+
+/// A request to an entity.
+struct Call<'a> {
+    client: &'a Client,
+    user: Session,
+    path: &'a str,
+    body: Value,
+}
+
+fn invalid(name: &str) -> Failure {
+    Condition::Argument.because(format!("'{name}' is missing or invalid"))
+}
+
+impl Call<'_> {
+    async fn entity(&self) -> Result<Entity, Failure> {
+        Entity::open(&self.client.node, &self.user, entity_of(self.path), Use::Manage).await
+    }
+
+    fn queues(&self) -> &duramen_broker::Queues {
+        self.client.node.broker.queues()
+    }
+
+    fn text(&self, name: &str) -> Option<&str> {
+        field(&self.body, name).and_then(as_text)
+    }
+
+    fn number<T: TryFrom<i64>>(&self, name: &str) -> Result<T, Failure> {
+        field(&self.body, name)
+            .and_then(|it| as_integer(it)?.try_into().ok())
+            .ok_or_else(|| invalid(name))
+    }
+
+    fn list<T>(&self, name: &str, read: impl Fn(&Value) -> Option<T>) -> Result<Vec<T>, Failure> {
+        let items = match field(&self.body, name) {
+            Some(Value::Array(it)) => &it.0,
+            Some(Value::List(it)) => it,
+            _ => return Err(invalid(name)),
+        };
+        if items.len() > limits::BATCH_MESSAGES_MAX {
+            return Err(Condition::OutOfRange
+                .because(format!("'{name}' may have {} items", limits::BATCH_MESSAGES_MAX)));
+        }
+        items.iter().map(read).collect::<Option<_>>().ok_or_else(|| invalid(name))
+    }
+}

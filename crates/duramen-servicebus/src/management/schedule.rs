@@ -1,0 +1,69 @@
+//! Schedules messages, and cancels them by their sequence numbers.
+
+use duramen_broker::MessageId;
+use duramen_types::PartitionId;
+use serde_amqp::Value;
+use serde_amqp::primitives::Array;
+
+use super::{Answer, Call, DONE, entity_of};
+use crate::error::{Condition, persist};
+use crate::format::{as_integer, field, ids, map};
+use crate::message::Payload;
+use crate::routing::{Routed, Router};
+
+impl Call<'_> {
+    pub(super) async fn schedule(&self) -> Answer {
+        let payloads = self.list("messages", |it| match field(it, "message")? {
+            Value::Binary(bytes) => Some(Payload { format: 0, bytes: bytes.to_vec().into() }),
+            _ => None,
+        })?;
+        let mut router = Router::new(&self.client.node, entity_of(self.path));
+        let topic = router.final_topic(&self.user).await?;
+        let (mut routed, mut places) = (Routed::default(), Vec::new());
+        for payload in &payloads {
+            let own = router.route(&self.user, payload, &mut routed).await?;
+            routed.check_size()?;
+            places.push(routed.is_one_in(own.clone(), &topic).then_some(own.start));
+        }
+        let stored: Vec<_> =
+            routed.store(self.client, &self.user).await.into_iter().collect::<Result<_, _>>()?;
+        let number = |at: usize| {
+            ids::sequence_number(stored[at].partition.get() as usize, stored[at].offset)
+        };
+        let numbers = places.into_iter().map(|at| Value::Long(at.map_or(ids::SCATTERED, number)));
+        Ok(Some(map([("sequence-numbers", Value::Array(Array(numbers.collect())))])))
+    }
+
+    /// Cancels all that it can, even if one fails.
+    pub(super) async fn unschedule(&self) -> Answer {
+        let topic =
+            Router::new(&self.client.node, entity_of(self.path)).final_topic(&self.user).await?;
+        let mut answer = DONE;
+        for number in self.list("sequence-numbers", as_integer)? {
+            let (place, offset) = ids::position(number);
+            let partition = u32::try_from(place)
+                .ok()
+                .filter(|_| place < topic.partitions.len())
+                .map(PartitionId::new);
+            let message = partition.zip(offset).map(|(partition, offset)| MessageId {
+                topic: topic.name.clone(),
+                partition,
+                offset,
+            });
+            if let Some(message) = &message
+                && persist(|| self.queues().unschedule(&self.user, message)).await?
+            {
+                continue;
+            }
+            answer = Err(match number {
+                ids::SCATTERED => Condition::NotImplemented.because(
+                    "a message that a subscription has copied or forwarded cannot be cancelled",
+                ),
+                _ => Condition::MessageNotFound.because(format!(
+                    "the message {number} is not scheduled: it may be active or cancelled"
+                )),
+            });
+        }
+        answer
+    }
+}

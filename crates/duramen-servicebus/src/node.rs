@@ -1,0 +1,68 @@
+//! What all connections of a node share.
+
+use std::sync::Arc;
+
+use duramen_auth::Mode;
+use duramen_broker::{Broker, BrokerError};
+use duramen_env::{Boxed, Env};
+use duramen_net::{Guest, Opened, http1};
+use duramen_types::FeatureLevel;
+use tokio::sync::watch;
+
+use crate::connection;
+use crate::error::Failure;
+use crate::format::{AMQP_HEADER, SASL_HEADER};
+
+/// Returns the protocol for the AMQP port. With `creates_entities`, a node without security creates
+/// an entity at its first use.
+#[must_use]
+pub fn guest(env: &Env, broker: &Arc<Broker>, creates_entities: bool) -> Arc<dyn Guest> {
+    let creates_entities = creates_entities && broker.gate().security_mode() == Mode::Off;
+    Arc::new(Node { env: env.clone(), broker: Arc::clone(broker), creates_entities })
+}
+
+pub(crate) struct Node {
+    pub(crate) env: Env,
+    pub(crate) broker: Arc<Broker>,
+    pub(crate) creates_entities: bool,
+}
+
+impl Node {
+    /// A node that has not caught up would route by old rules.
+    pub(crate) fn check_ready(&self) -> Result<(), BrokerError> {
+        self.broker.ready().map_err(|reason| BrokerError::Starting { reason })
+    }
+
+    pub(crate) fn check_level(&self) -> Result<(), Failure> {
+        let checked = self
+            .broker
+            .housekeeping()
+            .with_metadata(|state| state.require(FeatureLevel::TWELVE))?;
+        Ok(checked.map_err(BrokerError::from)?)
+    }
+}
+
+fn is_http(start: [u8; 8]) -> bool {
+    ["GET /", "PUT /", "POST /", "DELETE /"].iter().any(|it| start.starts_with(it.as_bytes()))
+}
+
+impl Guest for Node {
+    fn claims(&self, start: [u8; 8]) -> bool {
+        matches!(start, AMQP_HEADER | SASL_HEADER) || is_http(start)
+    }
+
+    fn serve(self: Arc<Self>, opened: Opened, stopping: watch::Receiver<bool>) -> Boxed<'static> {
+        if is_http(opened.start) {
+            let memory = Arc::clone(self.broker.client_memory());
+            return Box::pin(
+                async move { http1::serve_opened(opened, &memory, self, stopping).await },
+            );
+        }
+        Box::pin(async move {
+            let address = opened.remote.address;
+            if let Err(error) = connection::serve(self, opened, stopping).await {
+                tracing::debug!(%address, %error, "closed the connection of an AMQP 1.0 client");
+            }
+        })
+    }
+}

@@ -1,0 +1,164 @@
+//! Translates the outcomes of deliveries, and passes them to the broker.
+
+use duramen_broker::{OutputTopic, Receipt, Session};
+use duramen_env::panics::lock;
+use duramen_queue::{Fate, Outcome, Settled};
+use fe2o3_amqp_types::definitions::Fields;
+use fe2o3_amqp_types::messaging::{Accepted, DeliveryState};
+use serde_amqp::Value;
+use tokio::time::{Instant, sleep};
+
+use crate::client::Client;
+use crate::entity::Entity;
+use crate::error::{Condition, Failure, persist};
+use crate::format::as_text;
+use crate::limits;
+use crate::message::{DEAD_DESCRIPTION, DEAD_REASON, property_changes};
+
+pub(crate) type Verdict = Outcome<OutputTopic>;
+
+pub(crate) fn lock_lost(has_sessions: bool) -> Failure {
+    let condition = if has_sessions { Condition::SessionLost } else { Condition::LockLost };
+    condition
+        .because("the lock has expired, or the message has already been removed from the queue")
+}
+
+pub(crate) fn outcome(state: Option<&DeliveryState>) -> Verdict {
+    fn entries(fields: Option<&Fields>) -> Vec<(&str, &Value)> {
+        fields
+            .into_iter()
+            .flat_map(Fields::iter)
+            .map(|(key, value)| (key.as_str(), value))
+            .collect()
+    }
+    match state {
+        Some(DeliveryState::Accepted(_)) => Outcome::DONE,
+        Some(DeliveryState::Rejected(it)) => {
+            dead_letter(entries(it.error.as_ref().and_then(|it| it.info.as_deref())))
+        }
+        Some(DeliveryState::Modified(it)) => {
+            let fate = if it.undeliverable_here == Some(true) { Fate::Defer } else { Fate::Retry };
+            Outcome::Return(property_changes(entries(it.message_annotations.as_ref())), fate)
+        }
+        Some(DeliveryState::TransactionalState(it)) => {
+            outcome(it.outcome.clone().map(DeliveryState::from).as_ref())
+        }
+        _ => Outcome::Release,
+    }
+}
+
+pub(crate) fn dead_letter(mut properties: Vec<(&str, &Value)>) -> Verdict {
+    properties.retain(|(_, value)| **value != Value::Null);
+    let texts = properties
+        .iter()
+        .filter(|(name, _)| [DEAD_REASON, DEAD_DESCRIPTION].contains(name))
+        .filter_map(|(_, value)| as_text(value));
+    let error = texts.collect::<Vec<_>>().join(": ");
+    Outcome::Return(property_changes(properties), Fate::Reject(error))
+}
+
+/// Returns the state that confirms an outcome. Java expects its own kind of state, and the other
+/// clients take a rejection with an error for a failure.
+pub(crate) fn confirmation(state: Option<&DeliveryState>) -> DeliveryState {
+    let mut state = state.cloned().unwrap_or(DeliveryState::Accepted(Accepted {}));
+    match &mut state {
+        DeliveryState::Rejected(it) => it.error = None,
+        DeliveryState::Modified(it) => it.message_annotations = None,
+        _ => {}
+    }
+    state
+}
+
+/// Returns one result for each outcome.
+pub(crate) async fn all(
+    client: &Client,
+    user: &Session,
+    entity: &Entity,
+    outcomes: Vec<(Receipt, Verdict)>,
+) -> Vec<Result<(), Failure>> {
+    let results = store(client, user, entity, &outcomes).await.into_iter();
+    results
+        .map(|it| {
+            (it? == Settled::Accepted)
+                .then_some(())
+                .ok_or_else(|| lock_lost(entity.policy.has_sessions))
+        })
+        .collect()
+}
+
+/// Ends messages before the client gets them. One whose lease was lost may then arrive twice.
+pub(crate) async fn delete(
+    client: &Client,
+    user: &Session,
+    entity: &Entity,
+    receipts: &[Receipt],
+) -> Result<(), Failure> {
+    let outcomes: Vec<_> = receipts.iter().map(|it| (*it, Outcome::DONE)).collect();
+    let results = store(client, user, entity, &outcomes).await;
+    results.into_iter().try_for_each(|it| {
+        if it? == Settled::LeaseLost && entity.policy.has_sessions {
+            Err(lock_lost(true))
+        } else {
+            Ok(())
+        }
+    })
+}
+
+async fn store(
+    client: &Client,
+    user: &Session,
+    entity: &Entity,
+    outcomes: &[(Receipt, Verdict)],
+) -> Vec<Result<Settled, Failure>> {
+    let check = |(_, outcome): &(Receipt, Verdict)| match outcome {
+        Outcome::Return(_, Fate::Reject(_)) if entity.has_dead_letters() => {
+            Err(Condition::NotAllowed.because("a dead letter cannot be dead-lettered"))
+        }
+        _ => Ok(Settled::OutboxFull),
+    };
+    let mut results: Vec<_> = outcomes.iter().map(check).collect();
+    let deadline = Instant::now() + limits::PATIENCE;
+    loop {
+        let mut bytes = 0;
+        let open = (0..outcomes.len()).filter(|at| results[*at] == Ok(Settled::OutboxFull));
+        let places: Vec<_> = open
+            .take_while(|at| {
+                let fits = bytes < limits::CALL_BYTES;
+                bytes += outcomes[*at].1.bytes();
+                fits
+            })
+            .collect();
+        let Some(&first) = places.first() else { break };
+        let call = || {
+            client.node.broker.queues().settle(
+                user,
+                entity.name(),
+                places.iter().map(|at| outcomes[*at].clone()).collect(),
+            )
+        };
+        let answer = if Instant::now() < deadline {
+            persist(call).await
+        } else {
+            Err(Condition::Busy.because("the queue has too many unsent messages"))
+        };
+        for (index, at) in places.iter().enumerate() {
+            results[*at] = answer.as_ref().map(|all| all[index]).map_err(Failure::clone);
+        }
+        if results[first] == Ok(Settled::OutboxFull) {
+            sleep(limits::RETRY_PAUSE).await;
+        }
+    }
+    if entity.policy.has_sessions {
+        let mut sessions = lock(&client.sessions);
+        for (_, held) in sessions
+            .iter_mut()
+            .filter(|((queue, _), it)| queue == entity.name() && !it.open.is_empty())
+        {
+            for (receipt, _) in outcomes.iter().filter(|(_, it)| !matches!(it, Outcome::Extend(_)))
+            {
+                held.open.remove(&receipt.delivery);
+            }
+        }
+    }
+    results
+}
