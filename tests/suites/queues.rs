@@ -3,4 +3,5 @@
 mod command_line;
 mod delivery;
 mod load;
+mod sessions;
 mod worker;

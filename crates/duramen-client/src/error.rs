@@ -267,6 +267,12 @@ pub enum ClientError {
         /// "producer", "consumer" or "worker".
         what: &'static str,
     },
+    /// The lock of a [`QueueSession`](crate::QueueSession) has ended: accept the session again.
+    #[error("the lock of a session of queue {queue} was lost")]
+    SessionLost {
+        /// The queue.
+        queue: Arc<str>,
+    },
 }
 
 impl ClientError {
@@ -302,9 +308,10 @@ impl ClientError {
             | Self::InvalidTls(_)
             | Self::CodecDisabled(_)
             | Self::Build(_) => ErrorKind::Invalid,
-            Self::TopicRecreated { .. } | Self::GroupFenced { .. } | Self::GroupChanged { .. } => {
-                ErrorKind::Fenced
-            }
+            Self::SessionLost { .. }
+            | Self::TopicRecreated { .. }
+            | Self::GroupFenced { .. }
+            | Self::GroupChanged { .. } => ErrorKind::Fenced,
             Self::CorruptBatch { .. } | Self::Protocol { .. } => ErrorKind::Corrupt,
             Self::SequenceLost { .. }
             | Self::UnknownOutcome { .. }

@@ -111,8 +111,8 @@ pub use producer::{
 };
 pub use queue::{
     JobOptions, Message, PeekOptions, PeekPage, PeekedMessage, Queue, QueueChange, QueueDefinition,
-    QueueDescription, QueueStart, Receipt, ReceiveOptions, Reply, SettleResult, Settled,
-    Settlement, WorkCounts, WorkOptions, Worker,
+    QueueDescription, QueueSession, QueueStart, Receipt, ReceiveOptions, Reply, SettleResult,
+    Settled, Settlement, WorkCounts, WorkOptions, Worker,
 };
 pub use replay::{ReplayJob, ReplayOptions};
 pub use tls::{Pem, TlsOptions};

@@ -194,6 +194,9 @@ pub(crate) const WORKER_WAIT: Duration = Duration::from_secs(1);
 /// Time limit for the first attempt to settle messages: longer than an election.
 pub(crate) const SETTLE_ATTEMPT: Duration = Duration::from_secs(2);
 
+/// Renewals within the length of a session's lock. A failed one leaves time for another attempt.
+pub(crate) const RENEWALS_PER_LOCK: u32 = 3;
+
 /// How often the leaders of a queue are looked up, and how long a silent node is avoided. Nodes
 /// forward calls to a queue, so no error reveals a new leader.
 pub(crate) const ROUTES_INTERVAL: Duration = Duration::from_secs(5);

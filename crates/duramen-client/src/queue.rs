@@ -7,6 +7,7 @@ pub(crate) mod message;
 mod options;
 mod request;
 mod rotation;
+mod session;
 mod unsent;
 mod worker;
 
@@ -26,6 +27,7 @@ pub use message::{Message, Receipt, SettleResult, Settled, Settlement};
 pub use options::{JobOptions, PeekOptions, QueueChange, QueueStart, ReceiveOptions, WorkOptions};
 pub use request::Reply;
 pub(crate) use request::request;
+pub use session::QueueSession;
 pub use worker::Worker;
 
 /// A queue, which shares the records of its topics among workers. Clones share their rotation

@@ -12,7 +12,7 @@ use prost::Message;
 
 use crate::anywhere::format;
 use crate::service::{fetch_limits, partition_name};
-use crate::{group, translate};
+use crate::{group, session, translate};
 
 /// A message type with its decoder and a valid example.
 struct Request {
@@ -77,6 +77,16 @@ const REQUESTS: &[Request] = &[
         },
         seed: || vec![1, 10, 1, b'n', 0, 0],
     },
+    Request { run: plain::<v1::AcceptSessionRequest>, seed: || vec![10, 1, b'q', 18, 1, b'k'] },
+    Request { run: plain::<v1::ListSessionsRequest>, seed: || vec![10, 1, b'q', 16, 1, 24, 1] },
+    Request { run: plain::<v1::RenewSessionRequest>, seed: session_lock },
+    Request { run: plain::<v1::ReleaseSessionRequest>, seed: session_lock },
+    Request { run: plain::<v1::GetSessionStateRequest>, seed: session_lock },
+    Request { run: plain::<v1::SetSessionStateRequest>, seed: session_lock },
+    Request {
+        run: receive_from_session,
+        seed: || [session_lock(), vec![18, 44], vec![7; 44]].concat(),
+    },
 ];
 
 fn request(bytes: &[u8]) -> Verdict {
@@ -129,6 +139,17 @@ fn member(bytes: &[u8]) -> Verdict {
         Ok(_) => plain::<v1::MemberRequest>(bytes),
         Err(_) => Verdict::Refused,
     }
+}
+
+fn receive_from_session(bytes: &[u8]) -> Verdict {
+    let request = v1::ReceiveFromSessionRequest::decode(bytes);
+    verdict(request.is_ok_and(|it| session::deliveries(&it.unsettled_receipts).is_ok()))
+}
+
+/// The first field of each request of a session's holder.
+fn session_lock() -> Vec<u8> {
+    let lock = v1::SessionLock { queue: "q".into(), key: Bytes::from_static(b"k"), token: 7 };
+    v1::RenewSessionRequest { lock: Some(lock) }.encode_to_vec()
 }
 
 fn join_request() -> Vec<u8> {

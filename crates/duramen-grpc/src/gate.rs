@@ -60,10 +60,16 @@ impl Kind {
             | "/duramen.v1.LogService/FetchStream"
             | "/duramen.v1.ConsumerService/Consume"
             | "/duramen.v1.QueueService/Receive"
+            | "/duramen.v1.SessionService/AcceptSession"
+            | "/duramen.v1.SessionService/ReceiveFromSession"
+            | "/duramen.v1.SessionService/GetSessionState"
+            | "/duramen.v1.SessionService/ListSessions"
             | "/duramen.v1.QueueService/Peek" => Self::Reading,
             "/duramen.v1.GroupService/FindCoordinator"
             | "/duramen.v1.GroupService/Member"
             | "/duramen.v1.QueueService/Settle"
+            | "/duramen.v1.SessionService/RenewSession"
+            | "/duramen.v1.SessionService/ReleaseSession"
             | "/duramen.v1.SecurityService/SetQuota" => Self::Urgent,
             _ => Self::Other,
         }

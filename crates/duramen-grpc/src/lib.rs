@@ -26,6 +26,7 @@ mod report;
 mod security;
 mod serve;
 mod service;
+mod session;
 mod translate;
 
 pub use serve::{GrpcOptions, serve, serve_with};

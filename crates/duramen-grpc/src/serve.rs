@@ -16,6 +16,7 @@ use duramen_proto::v1::group_service_server::GroupServiceServer;
 use duramen_proto::v1::log_service_server::LogServiceServer;
 use duramen_proto::v1::queue_service_server::QueueServiceServer;
 use duramen_proto::v1::security_service_server::SecurityServiceServer;
+use duramen_proto::v1::session_service_server::SessionServiceServer;
 use tonic::service::RoutesBuilder;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
@@ -32,6 +33,7 @@ use crate::limits;
 use crate::queue::QueueApi;
 use crate::security::SecurityApi;
 use crate::service::{LogApi, LogHandler};
+use crate::session::SessionApi;
 
 /// Interval at which the health service checks whether the node is ready.
 const HEALTH_INTERVAL: Duration = Duration::from_millis(200);
@@ -80,6 +82,9 @@ pub fn serve_with<'a>(
         let queue_service = QueueServiceServer::from_arc(Arc::clone(&queues))
             .max_decoding_message_size(request_bytes)
             .max_encoding_message_size(response_bytes);
+        let sessions = Arc::new(SessionApi::new(Arc::clone(&broker)));
+        let session_service = SessionServiceServer::from_arc(Arc::clone(&sessions))
+            .max_decoding_message_size(request_bytes);
         let admin_service = AdminServiceServer::new(AdminApi::new(Arc::clone(&broker)))
             .max_decoding_message_size(request_bytes)
             .max_encoding_message_size(response_bytes);
@@ -101,6 +106,7 @@ pub fn serve_with<'a>(
                 queues.direct(request)
             }))
             .add_service(Beside::new(Metered::new(backup_service), move |it| backups.direct(it)))
+            .add_service(Beside::new(Metered::new(session_service), move |it| sessions.direct(it)))
             .add_service(Metered::new(discovery_service))
             .add_service(Metered::new(security_service))
             // Health needs no identity, so it must not take memory from users. Its messages are small.
@@ -153,6 +159,7 @@ async fn watch(broker: Arc<Broker>, reporter: HealthReporter) {
             "duramen.v1.GroupService",
             "duramen.v1.QueueService",
             "duramen.v1.SecurityService",
+            "duramen.v1.SessionService",
         ] {
             reporter.set_service_status(service, status).await;
         }

@@ -4,6 +4,8 @@
 mod backups;
 #[path = "grpc/floods.rs"]
 mod floods;
+#[path = "grpc/levels.rs"]
+mod levels;
 #[path = "grpc/limits.rs"]
 mod limits;
 #[path = "grpc/logins.rs"]
@@ -46,7 +48,10 @@ struct GrpcNode {
 
 impl GrpcNode {
     async fn start(mode: Mode) -> Self {
-        let node = Node::start(mode).await;
+        Self::on(Node::start(mode).await).await
+    }
+
+    async fn on(node: Node) -> Self {
         let anonymous = connect(&node);
         let (_, key) = node.broker.users().create_key(&node.admin, "admin", false).await.unwrap();
         let admin = anonymous.with_token(key.expose());

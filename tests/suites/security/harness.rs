@@ -35,13 +35,21 @@ pub(crate) struct Node {
 
 impl Node {
     pub(crate) async fn start(mode: Mode) -> Self {
-        let node = Self::without_users(mode).await;
+        Self::at_level(mode, FeatureLevel::NEWEST).await
+    }
+
+    pub(crate) async fn at_level(mode: Mode, level: FeatureLevel) -> Self {
+        let node = Self::open(mode, level).await;
         let admin = tokio::time::timeout(Duration::from_secs(60), create_admin(&node.broker));
         Self { admin: admin.await.unwrap(), ..node }
     }
 
     /// Starts a node whose `admin` is anonymous. It may not be ready yet.
     pub(crate) async fn without_users(mode: Mode) -> Self {
+        Self::open(mode, FeatureLevel::NEWEST).await
+    }
+
+    async fn open(mode: Mode, level: FeatureLevel) -> Self {
         let (mut env, dir) = (Env::real(), TempDir::new().unwrap());
         let ca = Authority::generate(valid_for(2)).unwrap();
         let authority = Authority::open(&ca.certificate, &ca.key).unwrap();
@@ -66,7 +74,7 @@ impl Node {
         env.net = Arc::new(tls);
         let clock = Arc::new(TokioClock::new(env.clock.now()));
         env.clock = clock.clone();
-        let (broker, kafka_address) = serve(&env, dir.path(), security).await;
+        let (broker, kafka_address) = serve(&env, dir.path(), security, level).await;
         let mut identity = broker.identify();
         Self {
             admin: broker.gate().anonymous([0; 4].into()),
@@ -122,7 +130,12 @@ fn valid_for(days: i64) -> Range<Timestamp> {
 }
 
 /// Starts a node and its listeners. Also returns the address for Kafka clients.
-async fn serve(env: &Env, dir: &Path, security: SecurityOptions) -> (Arc<Broker>, String) {
+async fn serve(
+    env: &Env,
+    dir: &Path,
+    security: SecurityOptions,
+    level: FeatureLevel,
+) -> (Arc<Broker>, String) {
     let clients = env.net.listen("127.0.0.1:0").await.unwrap();
     let peers = env.net.listen("127.0.0.1:0").await.unwrap();
     let kafka = env.net.listen("127.0.0.1:0").await.unwrap();
@@ -140,7 +153,7 @@ async fn serve(env: &Env, dir: &Path, security: SecurityOptions) -> (Arc<Broker>
             kafka_address: kafka_address.clone(),
             rack: String::new(),
             version: String::new(),
-            level: FeatureLevel::NEWEST,
+            level,
             files_max: usize::MAX,
             disk_reserve_bytes: 0,
             balance_bytes_per_second: 0,

@@ -13,6 +13,7 @@ use duramen_proto::v1::group_service_client::GroupServiceClient;
 use duramen_proto::v1::log_service_client::LogServiceClient;
 use duramen_proto::v1::queue_service_client::QueueServiceClient;
 use duramen_proto::v1::security_service_client::SecurityServiceClient;
+use duramen_proto::v1::session_service_client::SessionServiceClient;
 use futures::Stream;
 use futures::future::BoxFuture;
 use http::header::AUTHORIZATION;
@@ -157,6 +158,16 @@ impl Node {
     pub(crate) fn messages(&self) -> QueueServiceClient<Named> {
         QueueServiceClient::new(self.messages.clone())
             .max_decoding_message_size(limits::MESSAGE_BYTES_MAX)
+    }
+
+    pub(crate) fn sessions(&self) -> SessionServiceClient<Named> {
+        SessionServiceClient::new(self.messages.clone())
+            .max_decoding_message_size(limits::MESSAGE_BYTES_MAX)
+    }
+
+    /// Returns the client for renewing and releasing locks, which must not wait behind messages.
+    pub(crate) fn session_locks(&self) -> SessionServiceClient<Named> {
+        SessionServiceClient::new(self.calls.clone())
     }
 
     /// Returns the client for commits with outputs, which must not delay heartbeats.

@@ -226,7 +226,7 @@ impl Queue {
     }
 
     /// Returns the number by which nodes recognize the retries of a call.
-    fn request_id(&self) -> u64 {
+    pub(super) fn request_id(&self) -> u64 {
         self.cluster.random().next_u64().max(1)
     }
 

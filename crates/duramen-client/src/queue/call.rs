@@ -1,4 +1,4 @@
-//! Sends `Receive` and `Settle` to a partition's leader, or to another node, which forwards them.
+//! Sends the calls of workers to a partition's leader, or to another node, which forwards them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -48,16 +48,11 @@ impl Queue {
         Box::pin(self.refresh_routes()).await;
         let next = lock(&self.routes).rotation.next(options.max_messages, least);
         let (place, count) = next.unwrap_or_else(|| (Place::new("", 0), options.max_messages));
-        let allowed = self.cluster.options.request_timeout;
-        let attempts = Attempts::new("receive messages", options.max_wait + allowed);
-        // An abandoned attempt may leave messages leased, so each one gets plenty of time.
-        let patience = options.max_wait + allowed / limits::ATTEMPTS_PER_CALL;
         let call = |node: Arc<Node>| {
-            let wait = wait_end.saturating_duration_since(Instant::now());
             let request = v1::ReceiveRequest {
                 queue: self.name.to_string(),
                 max_messages: saturate(count),
-                max_wait_ms: saturate(wait.as_nanos().div_ceil(1_000_000)),
+                max_wait_ms: millis_until(wait_end),
                 worker: options.worker.as_deref().unwrap_or(&self.worker).to_owned(),
                 lease_ms: saturate(options.lease.unwrap_or_default().as_millis()),
                 max_bytes: saturate(options.max_bytes.min(limits::RECEIVE_BYTES)),
@@ -68,7 +63,7 @@ impl Queue {
             };
             async move { node.messages().receive(request).await }
         };
-        let answer = self.call_leader(&place, attempts, patience, call).await?;
+        let answer = self.call_waiting(&place, "receive messages", options.max_wait, call).await?;
         if answer.value.messages.len() > count {
             return Err(ClientError::Protocol { what: "more messages than requested" });
         }
@@ -98,9 +93,30 @@ impl Queue {
         Ok(Answer { value, started, is_repeat })
     }
 
+    /// Returns the partition of a queue with sessions.
+    pub(super) async fn only_place(&self) -> Place {
+        Box::pin(self.refresh_routes()).await;
+        let next = lock(&self.routes).rotation.next(1, 1);
+        next.map_or_else(|| Place::new("", 0), |(place, _)| place)
+    }
+
+    /// Makes a call that the leader may hold for `wait`.
+    pub(super) async fn call_waiting<T, F: Future<Output = Result<Response<T>, Status>>>(
+        &self,
+        place: &Place,
+        what: &'static str,
+        wait: Duration,
+        call: impl Fn(Arc<Node>) -> F,
+    ) -> Result<Answer<T>, ClientError> {
+        let allowed = self.cluster.options.request_timeout;
+        // An abandoned attempt may still take effect, so each one gets plenty of time.
+        let patience = wait + allowed / limits::ATTEMPTS_PER_CALL;
+        self.call_leader(place, Attempts::new(what, wait + allowed), patience, call).await
+    }
+
     /// Calls the leader, and other nodes after failures. `patience` is the time limit of the first
     /// attempt. It doubles whenever it was too short.
-    async fn call_leader<T, F: Future<Output = Result<Response<T>, Status>>>(
+    pub(super) async fn call_leader<T, F: Future<Output = Result<Response<T>, Status>>>(
         &self,
         place: &Place,
         mut attempts: Attempts,
@@ -180,6 +196,11 @@ impl Queue {
         };
         topics.iter().zip(pinned).map(share).collect()
     }
+}
+
+/// Returns the rest of a wait, rounded up.
+pub(super) fn millis_until(end: Instant) -> u32 {
+    saturate(end.saturating_duration_since(Instant::now()).as_nanos().div_ceil(1_000_000))
 }
 
 /// Converts a number for a request.

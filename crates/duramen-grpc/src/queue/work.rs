@@ -63,7 +63,11 @@ pub(super) async fn receive(
     Ok(response)
 }
 
-fn response(received: Received) -> Charged<v1::ReceiveResponse> {
+pub(crate) fn millis(duration: Duration) -> u32 {
+    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
+}
+
+pub(crate) fn response(received: Received) -> Charged<v1::ReceiveResponse> {
     let mut receipts = BytesMut::with_capacity(received.taken.deliveries.len() * Receipt::BYTES);
     for delivery in &received.taken.deliveries {
         received.receipt(delivery.id).encode(&mut receipts);
@@ -76,7 +80,6 @@ fn response(received: Received) -> Charged<v1::ReceiveResponse> {
         attempt: delivery.attempt.into(),
         deliveries: delivery.id.number,
     });
-    let millis = |duration: Duration| u32::try_from(duration.as_millis()).unwrap_or(u32::MAX);
     let message = v1::ReceiveResponse {
         messages: messages.collect(),
         topic: source.topic.to_string(),

@@ -5424,3 +5424,392 @@ pub mod security_service_client {
         }
     }
 }
+/// The proof that a worker holds a session.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SessionLock {
+    #[prost(string, tag = "1")]
+    pub queue: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(fixed64, tag = "3")]
+    pub token: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AcceptSessionRequest {
+    #[prost(string, tag = "1")]
+    pub queue: ::prost::alloc::string::String,
+    /// At most 256 bytes. Absent: the free session with the oldest message.
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub key: ::core::option::Option<::prost::bytes::Bytes>,
+    /// A new random number other than 0. A repeated call with the same one returns the same lock.
+    #[prost(fixed64, tag = "3")]
+    pub token: u64,
+    /// The length of the lock, from 1 s to 12 h; 0 means the queue's `lease`.
+    #[prost(uint32, tag = "4")]
+    pub lease_ms: u32,
+    /// How long to wait for a free session. 0 means return immediately. At most 60,000.
+    #[prost(uint32, tag = "5")]
+    pub max_wait_ms: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AcceptSessionResponse {
+    /// Absent if no session was free in time.
+    #[prost(message, optional, tag = "1")]
+    pub lock: ::core::option::Option<SessionLock>,
+    #[prost(uint32, tag = "2")]
+    pub lease_ms: u32,
+    /// The lock lasts at least until `waited_ms + lease_ms` after the client started the call.
+    #[prost(uint32, tag = "3")]
+    pub waited_ms: u32,
+    /// Another worker holds the session with the requested key.
+    #[prost(bool, tag = "4")]
+    pub locked_by_another: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReceiveFromSessionRequest {
+    #[prost(message, optional, tag = "1")]
+    pub lock: ::core::option::Option<SessionLock>,
+    /// The receipts of the messages that the worker has received and not settled, concatenated. At
+    /// most 10,000. All other leased messages are delivered again, so a lost response leaves no gap.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub unsettled_receipts: ::prost::bytes::Bytes,
+    /// This and the following fields are those of ReceiveRequest.
+    #[prost(uint32, tag = "3")]
+    pub max_messages: u32,
+    #[prost(uint32, tag = "4")]
+    pub max_wait_ms: u32,
+    #[prost(uint32, tag = "5")]
+    pub max_bytes: u32,
+    #[prost(string, tag = "6")]
+    pub worker: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReceiveFromSessionResponse {
+    /// Its `lease_ms` is the remaining time of the lock.
+    #[prost(message, optional, tag = "1")]
+    pub received: ::core::option::Option<ReceiveResponse>,
+    #[prost(bool, tag = "2")]
+    pub lock_lost: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RenewSessionRequest {
+    #[prost(message, optional, tag = "1")]
+    pub lock: ::core::option::Option<SessionLock>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RenewSessionResponse {
+    /// The lock lasts at least this long after the client started the call.
+    #[prost(uint32, tag = "1")]
+    pub lease_ms: u32,
+    #[prost(bool, tag = "2")]
+    pub lock_lost: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReleaseSessionRequest {
+    #[prost(message, optional, tag = "1")]
+    pub lock: ::core::option::Option<SessionLock>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReleaseSessionResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetSessionStateRequest {
+    #[prost(message, optional, tag = "1")]
+    pub lock: ::core::option::Option<SessionLock>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetSessionStateResponse {
+    #[prost(bytes = "bytes", optional, tag = "1")]
+    pub state: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(bool, tag = "2")]
+    pub lock_lost: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetSessionStateRequest {
+    #[prost(message, optional, tag = "1")]
+    pub lock: ::core::option::Option<SessionLock>,
+    /// At most 256 KiB. Absent: deletes the state.
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub state: ::core::option::Option<::prost::bytes::Bytes>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetSessionStateResponse {
+    #[prost(bool, tag = "1")]
+    pub lock_lost: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListSessionsRequest {
+    #[prost(string, tag = "1")]
+    pub queue: ::prost::alloc::string::String,
+    /// Lists the sessions whose state was stored since this time, in milliseconds since 1970.
+    /// Absent: lists the sessions with messages.
+    #[prost(int64, optional, tag = "2")]
+    pub state_since: ::core::option::Option<i64>,
+    /// The number of keys in earlier pages.
+    #[prost(uint32, tag = "3")]
+    pub skip: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListSessionsResponse {
+    /// Empty after the last page. While sessions begin or end, pages may miss or repeat a key.
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub keys: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+/// Generated client implementations.
+pub mod session_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    #[derive(Debug, Clone)]
+    pub struct SessionServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> SessionServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> SessionServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            SessionServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Locks a session.
+        pub async fn accept_session(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AcceptSessionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AcceptSessionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::AnyCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.SessionService/AcceptSession",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.SessionService", "AcceptSession"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Leases the next messages for as long as the lock lasts. Make one such call at a time.
+        pub async fn receive_from_session(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReceiveFromSessionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReceiveFromSessionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::AnyCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.SessionService/ReceiveFromSession",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("duramen.v1.SessionService", "ReceiveFromSession"),
+                );
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Restarts the lock. No other call of its holder does.
+        pub async fn renew_session(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RenewSessionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RenewSessionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::AnyCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.SessionService/RenewSession",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.SessionService", "RenewSession"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Ends the lock if it still exists. Its unsettled messages return without a failure.
+        pub async fn release_session(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReleaseSessionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReleaseSessionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::AnyCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.SessionService/ReleaseSession",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.SessionService", "ReleaseSession"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Returns the state that this or an earlier holder has stored.
+        pub async fn get_session_state(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetSessionStateRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetSessionStateResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::AnyCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.SessionService/GetSessionState",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.SessionService", "GetSessionState"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Replaces or deletes the state. Returns once a majority has it on disk.
+        pub async fn set_session_state(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetSessionStateRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetSessionStateResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::AnyCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.SessionService/SetSessionState",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.SessionService", "SetSessionState"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Returns a page of keys.
+        pub async fn list_sessions(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListSessionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListSessionsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::AnyCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.SessionService/ListSessions",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.SessionService", "ListSessions"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+    }
+}

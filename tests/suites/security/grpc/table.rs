@@ -258,6 +258,49 @@ fn messages() -> Vec<Row> {
     ]
 }
 
+fn sessions() -> Vec<Row> {
+    const CARTS: Resource = (ResourceKind::Queue, "carts");
+    let lock = || message!(SessionLock: queue = "carts", key = "a", token = 1_u64);
+    vec![
+        row(
+            "Queue/CreateQueue",
+            &[(Create, CARTS), (Read, TOPIC)],
+            new_queue("carts", ("sessions", "on")),
+        ),
+        row(
+            "Session/AcceptSession",
+            &[(Read, CARTS)],
+            message!(AcceptSessionRequest: queue = "carts", key = lock().key, token = 1_u64),
+        ),
+        row(
+            "Session/ReceiveFromSession",
+            &[(Read, CARTS)],
+            message!(ReceiveFromSessionRequest: lock = lock()),
+        ),
+        row("Session/RenewSession", &[(Read, CARTS)], message!(RenewSessionRequest: lock = lock())),
+        row(
+            "Session/SetSessionState",
+            &[(Read, CARTS)],
+            message!(SetSessionStateRequest: lock = lock()),
+        ),
+        row(
+            "Session/GetSessionState",
+            &[(Read, CARTS)],
+            message!(GetSessionStateRequest: lock = lock()),
+        ),
+        row(
+            "Session/ReleaseSession",
+            &[(Read, CARTS)],
+            message!(ReleaseSessionRequest: lock = lock()),
+        ),
+        row(
+            "Session/ListSessions",
+            &[(Read, CARTS)],
+            message!(ListSessionsRequest: queue = "carts"),
+        ),
+    ]
+}
+
 fn queues() -> Vec<Row> {
     let set = [("lease".to_owned(), "9s".to_owned())];
     let topics = [QueueTopic { topic: "secret".into(), weight: 1 }];
@@ -333,7 +376,7 @@ fn security() -> Vec<Row> {
 }
 
 fn rows() -> impl Iterator<Item = Row> {
-    [backups(), topics(), partitions(), groups(), messages(), queues(), security()]
+    [backups(), topics(), partitions(), groups(), messages(), sessions(), queues(), security()]
         .into_iter()
         .flatten()
 }

@@ -1,0 +1,76 @@
+//! Tests the sessions of the SDK. The cases share a cluster, and each has its own queue.
+
+use std::time::Duration;
+
+use duramen_client::{
+    Bytes, Client, Message, PartitionId, QueueChange, QueueSession, ReceiveOptions, SettleResult,
+};
+use duramen_tests::processes::{Cluster, DEADLINE, Outcome};
+use duramen_tests::queues::steps::{create, number_of, numbered, produce, start, topic};
+
+use crate::program;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn session_has_one_partition_and_one_owner() {
+    let (mut cluster, client) = start(&program()).await.unwrap();
+    Box::pin(second_partition_is_refused(&client)).await.unwrap();
+    Box::pin(lock_is_renewed_in_the_background(&client)).await.unwrap();
+    Box::pin(session_survives_its_leader(&mut cluster, &client)).await.unwrap();
+    cluster.passed();
+}
+
+async fn next(session: &mut QueueSession, number: u64) -> Outcome<Message> {
+    let mut messages = session.receive(ReceiveOptions::default().max_wait(DEADLINE)).await?;
+    let message = messages.pop().ok_or("no message")?;
+    assert_eq!(number_of(&message), number);
+    Ok(message)
+}
+
+async fn second_partition_is_refused(client: &Client) -> Outcome {
+    let queue = create(client, "narrow", &[("sessions", "on")]).await?;
+    client.admin().create_topic(topic("wide").partitions(2)).await?;
+    let wide = QueueChange::default().topic("wide");
+    let errors = [
+        queue.alter(wide.clone()).await.err(),
+        client.queue("wide").create(wide.set("sessions", "on")).await.err(),
+        client.admin().add_partitions("narrow", 2).await.err(),
+    ];
+    for error in errors {
+        let error = error.ok_or("a second partition was accepted")?;
+        assert!(error.to_string().contains("one partition"), "{error}");
+    }
+    Ok(())
+}
+
+async fn lock_is_renewed_in_the_background(client: &Client) -> Outcome {
+    let queue = create(client, "short", &[("sessions", "on"), ("lease", "4s")]).await?;
+    produce(client, "short", [numbered(0).key("a")]).await?;
+    let session = queue.accept_session("a").await?.ok_or("the session is locked")?;
+    assert!(queue.next_session(Duration::from_secs(5)).await?.is_none());
+    assert!(session.is_held());
+    Ok(())
+}
+
+async fn session_survives_its_leader(cluster: &mut Cluster, client: &Client) -> Outcome {
+    let queue = create(client, "carts", &[("sessions", "on"), ("lease", "1h")]).await?;
+    produce(client, "carts", (0..3).map(|it| numbered(it).key("a"))).await?;
+    assert_eq!(queue.sessions().await?, ["a"]);
+    let mut session = queue.next_session(DEADLINE).await?.ok_or("no session")?;
+    let (first, state) = (next(&mut session, 0).await?, Some(Bytes::from("paid")));
+    session.set_state(state.clone()).await?;
+
+    let (leader, _) = cluster.leader("carts", PartitionId::ZERO).await?;
+    cluster.node(leader).kill().await?;
+    let second = next(&mut session, 1).await?;
+    assert!(queue.accept_session("a").await?.is_none() && session.is_held());
+    assert_eq!(session.settle(vec![first.done()]).await?, [SettleResult::Accepted]);
+
+    drop(session);
+    let mut session = queue.next_session(DEADLINE).await?.ok_or("no session")?;
+    assert_eq!(queue.settle(vec![second.done()]).await?, [SettleResult::LeaseLost]);
+    assert_eq!(session.state().await?, state);
+    assert_eq!(next(&mut session, 1).await?.attempt, 1);
+    session.close().await?;
+    assert!(queue.accept_session("a").await?.is_some());
+    Ok(())
+}
