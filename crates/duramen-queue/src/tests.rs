@@ -3,6 +3,7 @@
 mod backup;
 mod bytes;
 mod dead;
+mod deferral;
 mod delivery;
 mod expiry;
 mod harness;
@@ -19,6 +20,7 @@ mod retention;
 mod scheduled;
 mod selection;
 mod series;
+mod sessions;
 mod workers;
 
 use std::time::Duration;

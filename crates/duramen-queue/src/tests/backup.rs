@@ -57,6 +57,32 @@ fn export(queue: &Harness, cursor: &[u8]) -> Result<ExportedPage, PageError> {
     queue.follower.export_ledger(FIRST, cursor, &|entry| queue.log.read_entry(entry))
 }
 
+impl Harness {
+    /// Replaces the ledger with one from its backup. Returns the number of pages.
+    pub(super) fn back_up_and_restore(&mut self) -> usize {
+        let (saved, mut ledgers) = (pages(|cursor| export(self, cursor)), Ledgers::default());
+        let level = duramen_types::FeatureLevel::NEWEST;
+        let target = ImportTarget { ledger: FIRST, end_offset: self.log.offsets.end, level };
+        for page in &saved {
+            let (payload, time) =
+                (Bytes::from(ledgers.import_ledger(target, page).unwrap()), self.time());
+            ledgers.apply(self.log.append_entry(payload.clone(), time), &payload).unwrap();
+        }
+        self.elect(ledgers);
+        saved.len()
+    }
+}
+
+#[test]
+fn state_of_a_session_has_fixed_bytes_and_is_restored_once() {
+    let saved = [[&[0; 14][..], &[6, 1, b'k', 6, 1, b's']].concat()];
+    let new = Restored::of(&saved, import);
+    assert_eq!(
+        pages(|cursor| new.ledgers.export_ledger(NEW, cursor, &|it| Ok(new.read(it)))),
+        saved
+    );
+}
+
 #[test]
 fn pages_have_fixed_bytes() {
     let mut queue = Harness::new("", &["a", "b"]);

@@ -8,10 +8,11 @@ use proptest::prelude::{ProptestConfig, any, proptest};
 use proptest::sample::Index;
 use serde::Serialize;
 
+use super::sessions::{accept, held};
 use super::*;
 use crate::format::{
-    Attachment, AttachmentKind, Change, Encoder, LedgerChange, Message, Origin, Place, RouteChange,
-    Run, State, StoredRecord,
+    Attachment, AttachmentKind, Change, Encoder, LedgerChange, Lock, Message, Origin, Place,
+    RouteChange, Run, Session, State, StoredRecord,
 };
 use crate::{Extras, Series};
 
@@ -55,6 +56,8 @@ fn changes() -> Vec<(Change, String)> {
     let selection = Selection { offsets: at(2)..at(3), filter: "f".into(), force: true };
     let moved = job(1, JobAction::MoveTo("t".into()));
     let job = Job { selection, interval_us: 4, total: 7, processed: 5, started_at: time, ..moved };
+    let lock = Some(Lock { token: 7, lease_ms: 1_000 });
+    let session = Session { name: b"k".to_vec(), lock, state_at: Some(time) };
     let ledger = [
         (L::Begin(Origin { offset: at(1), resets: 2, request: 3, removed: 4 }), "00 01020304"),
         (L::Frontier(at(300)), "01 ac02"),
@@ -69,6 +72,10 @@ fn changes() -> Vec<(Change, String)> {
         (L::Attach(at(5), stored.into()), "07 05 00 00 0103613d62 010161010162 0605 06"),
         (L::Attach(at(5), Attachment::Error("e".into()).into()), "07 05 01 0165"),
         (L::Attached(at(5), AttachmentKind::Error, place), "08 05 01 08ac02"),
+        (set(State::Deferred), "02 0501 04 04030201 0109"),
+        (L::Session(key.unwrap(), session.into()), "0a 09 016b 0107e807 0106"),
+        (L::Attach(at(9), Attachment::State("s".into()).into()), "07 09 02 0173"),
+        (L::Attached(at(9), AttachmentKind::State, place), "08 09 02 08ac02"),
     ];
     let route = [
         (RouteChange::Delete, "05"),
@@ -183,6 +190,44 @@ fn calls_and_replies_have_fixed_tags() {
     ]);
     check_tags(&[Start::Earliest, Start::Latest, Start::Time(START), Start::Offset(at(0))]);
     check_tags(&[Status::Ready, Status::Leased, Status::Waiting, Status::Dead, Status::Parked]);
+}
+
+#[test]
+fn calls_of_sessions_and_deferral_have_fixed_bytes() {
+    let lock = SessionLock { name: b"k".to_vec(), token: 7 };
+    let id = DeliveryId { resets: 1, offset: at(2), number: 3 };
+    let take = Take { bytes_max: 3, ..request("w", 2, 0) };
+    let outcome = Outcome::Return(vec![("a".into(), Some("b".into()))], Fate::Defer);
+    check(&[
+        (accept(Some("k"), 7), "15 00 01016b 07 00 0000"),
+        (held(&lock, SessionAction::Renew), "15 01 016b07 02"),
+        (Call::Session(SessionCall::List { since: None, skip: 3 }), "15 02 00 03"),
+        (Call::Recall(vec![at(3)], Some(lock.clone())), "16 0103 01016b07"),
+        (Call::Unschedule(at(3)), "17 03"),
+        (Call::CountDeferred, "18"),
+        (Call::Settle(vec![Settlement { id, outcome }]), "02 01 010203 07 01 0161 010162 02"),
+    ]);
+    check(&[
+        (SessionAction::Take(take, vec![id]), "00 0177 02 03 0000 00 01 010203"),
+        (SessionAction::Watch(ms(1_000)), "01 0100"),
+        (SessionAction::Release, "03"),
+        (SessionAction::GetState, "04"),
+        (SessionAction::SetState(Some("s".into())), "05 010173"),
+    ]);
+    let granted = Granted { lock, lease: ms(5_000), waited: ms(6_000) };
+    check(&[
+        (Reply::Session(SessionReply::Granted(Some(granted))), "0e 00 01 016b07 0500 0600"),
+        (Reply::Session(SessionReply::State(None)), "0e 01 00"),
+        (Reply::Session(SessionReply::Names(vec![b"k".to_vec()])), "0e 02 01 016b"),
+    ]);
+    check(&[
+        (QueueError::SessionLost, "06"),
+        (QueueError::SessionLocked, "07"),
+        (QueueError::TooManySessions, "08"),
+        (QueueError::NotDeferred(at(3)), "09 03"),
+    ]);
+    check(&[(Reason::Deferred, "0f")]);
+    check_tags(&[Fate::Retry, Fate::Reject(String::new()), Fate::Defer]);
 }
 
 #[test]

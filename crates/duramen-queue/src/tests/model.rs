@@ -138,7 +138,7 @@ impl Model {
                 it.failures += 1;
                 (it.error, it.has_lease_expired, it.state) = (text, false, State::Dead);
             }
-            Outcome::Resume(_) | Outcome::DoneInTurn => unreachable!(),
+            Outcome::Resume(_) | Outcome::DoneInTurn | Outcome::Return(..) => unreachable!(),
             Outcome::Release => it.state = State::Due(0),
             Outcome::Extend(_) => {
                 it.state = State::Leased(now + LEASE_MS);
