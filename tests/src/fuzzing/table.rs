@@ -22,6 +22,7 @@ pub fn all() -> Vec<Decoder> {
         duramen_kafka::fuzz::DECODERS,
         duramen_pubsub::fuzz::DECODERS,
         duramen_amqp::fuzz::DECODERS,
+        duramen_servicebus::fuzz::DECODERS,
         duramen_client::fuzz::DECODERS,
         duramen_sqs::fuzz::DECODERS,
         duramen_azure::fuzz::DECODERS,
