@@ -41,6 +41,7 @@ mod group;
 mod history;
 pub mod queue;
 mod report;
+pub mod sessions;
 
 pub use anomaly::Anomaly;
 pub use check::check;
