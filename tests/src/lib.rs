@@ -21,6 +21,7 @@ pub mod powercut;
 pub mod processes;
 pub mod queues;
 pub mod replacement;
+mod servicebus;
 pub mod simulation;
 mod small_cluster;
 pub mod workload;

@@ -67,6 +67,7 @@ pub fn run(seed: u64, load: Load, kinds: &[FaultKind], keep_trace: bool) -> Outc
         Load::Group => Plan::draw_group(seed, kinds),
         Load::Transactions => Plan::draw_transactions(seed, kinds),
         Load::Mixed => Plan::draw_mixed(seed),
+        Load::ServiceBus => Plan::draw_servicebus(seed, kinds),
         Load::Amqp => Plan { load: Load::Amqp, ..Plan::draw_queue(seed, kinds) },
     };
     duramen_raft::seed_elections(plan.seed);
@@ -187,7 +188,7 @@ fn outcome(world: &World, losses: Losses) -> Outcome {
         faults_ms: millis(faults),
         acknowledged: if matches!(
             world.plan.load,
-            Load::Queue | Load::Transactions | Load::Mixed | Load::Amqp
+            Load::Queue | Load::Transactions | Load::Mixed | Load::Amqp | Load::ServiceBus
         ) {
             world.acknowledged.get()
         } else {

@@ -115,3 +115,9 @@ fn amqp_clients_lose_nothing_under_faults() {
     let trace = simulate(1, &["--amqp", "--trace"]);
     assert!(trace.contains("ended: Lost"), "no fault has reached a client");
 }
+
+#[test]
+fn servicebus_sessions_have_one_owner_and_lose_nothing_under_faults() {
+    let traces = [1, 2].map(|seed| simulate(seed, &["--servicebus", "--trace"]));
+    assert!(traces.concat().contains("ended: Lost"), "no fault has reached a client");
+}

@@ -102,6 +102,9 @@ struct LoadArguments {
     /// Use AMQP clients that declare, bind, publish, consume and delete as the load.
     #[arg(long, conflicts_with_all = ["different_nodes", "queue", "group", "transactions", "mixed"])]
     amqp: bool,
+    /// Use Service Bus clients with sessions and transactions as the load.
+    #[arg(long, conflicts_with_all = ["different_nodes", "queue", "group", "transactions", "mixed", "amqp"])]
+    servicebus: bool,
 }
 
 impl LoadArguments {
@@ -112,6 +115,7 @@ impl LoadArguments {
             (.., true, _) => Load::Transactions,
             (.., true) => Load::Mixed,
             _ if self.amqp => Load::Amqp,
+            _ if self.servicebus => Load::ServiceBus,
             _ => Load::Records,
         }
     }

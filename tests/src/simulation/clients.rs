@@ -8,6 +8,7 @@ mod member;
 mod phases;
 mod producer;
 mod queue;
+mod servicebus;
 
 use std::pin::Pin;
 use std::rc::Rc;

@@ -181,7 +181,7 @@ async fn serve(world: &World, node: &Node, env: &Env) -> Result<(), SimError> {
         Ok::<(), std::io::Error>(())
     };
     let amqp = async {
-        if world.plan.load != Load::Amqp {
+        if !matches!(world.plan.load, Load::Amqp | Load::ServiceBus) {
             return std::future::pending().await;
         }
         let listener = Arc::from(env.net.listen("0.0.0.0:5672").await?);
@@ -190,6 +190,7 @@ async fn serve(world: &World, node: &Node, env: &Env) -> Result<(), SimError> {
             listener,
             Arc::clone(&broker),
             Default::default(),
+            duramen_servicebus::guest(env, &broker, false),
             Box::pin(std::future::pending()),
         )
         .await;

@@ -44,13 +44,15 @@ pub enum Load {
     Mixed,
     /// They use exchanges, a delay queue and temporary queues through AMQP.
     Amqp,
+    /// They use sessions and transactions through AMQP 1.0.
+    ServiceBus,
 }
 
 impl Load {
     /// Returns the minimum simulated time with faults.
     pub(super) const fn faults_min(self) -> Duration {
         match self {
-            Self::Records | Self::Queue | Self::Amqp => FAULTS_MIN,
+            Self::Records | Self::Queue | Self::Amqp | Self::ServiceBus => FAULTS_MIN,
             Self::Group | Self::Transactions => SHORT_FAULTS,
             Self::Mixed => Duration::ZERO,
         }
@@ -60,7 +62,7 @@ impl Load {
     pub(super) const fn kinds_min(self) -> usize {
         match self {
             Self::Records | Self::Queue => 5,
-            Self::Group | Self::Transactions | Self::Amqp | Self::Mixed => 1,
+            Self::Group | Self::Transactions | Self::Amqp | Self::ServiceBus | Self::Mixed => 1,
         }
     }
 
@@ -68,7 +70,7 @@ impl Load {
     pub(super) const fn acknowledged_min(self) -> u64 {
         match self {
             Self::Records | Self::Queue => 1_000,
-            Self::Group | Self::Transactions | Self::Amqp => 30,
+            Self::Group | Self::Transactions | Self::Amqp | Self::ServiceBus => 30,
             Self::Mixed => 200,
         }
     }
@@ -82,6 +84,7 @@ impl Load {
             Self::Transactions => Some("--transactions"),
             Self::Mixed => Some("--mixed"),
             Self::Amqp => Some("--amqp"),
+            Self::ServiceBus => Some("--servicebus"),
         }
     }
 }
@@ -244,6 +247,13 @@ impl Plan {
             has_wrong_clocks,
             ..Self::draw(seed, &kinds)
         }
+    }
+
+    /// Creates the plan of a seed for sessions, which need one partition. No record expires.
+    pub(super) fn draw_servicebus(seed: u64, kinds: &[FaultKind]) -> Self {
+        let mut plan = Self { load: Load::ServiceBus, ..Self::draw_queue(seed, kinds) };
+        plan.topics[0] = TopicPlan { name: JOBS.to_owned(), ..plan.topics[1].clone() };
+        plan
     }
 
     /// Creates the plan of a seed for a changing group. Its clients create further topics.

@@ -36,6 +36,11 @@ pub(super) async fn run(world: Rc<World>) {
         wait_for_clients(&world).await;
         return converge(&world, &client).await;
     }
+    if world.plan.load == Load::ServiceBus {
+        Box::pin(super::servicebus::run(&world, &client)).await;
+        wait_for_clients(&world).await;
+        return converge(&world, &client).await;
+    }
     if world.plan.load == Load::Amqp {
         Box::pin(super::amqp::run(&world)).await;
         wait_for_clients(&world).await;
