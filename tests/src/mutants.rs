@@ -26,6 +26,8 @@ pub enum Detector {
     MixedSimulation,
     /// The simulation with AMQP clients.
     AmqpSimulation,
+    /// The simulation with Service Bus clients.
+    ServiceBusSimulation,
     /// Tests power failures and failing calls at every point of a trace of all durable data.
     CrashPoints,
     /// Damages a few hundred files.
@@ -80,6 +82,9 @@ impl Detector {
             | Planted::DiscardBeforeCopy
             | Planted::KeepBinding
             | Planted::KeepExclusiveQueues => Self::AmqpSimulation,
+            Planted::ForgetSessionLocks | Planted::AcceptOldSessionToken => {
+                Self::ServiceBusSimulation
+            }
         }
     }
 
@@ -90,6 +95,7 @@ impl Detector {
             | Self::QueueSimulation
             | Self::TransactionSimulation
             | Self::AmqpSimulation
+            | Self::ServiceBusSimulation
             | Self::MixedSimulation => "sim",
             Self::CrashPoints => "crashpoints",
             Self::Corruption => "corrupt",
@@ -105,6 +111,7 @@ impl Detector {
             Self::TransactionSimulation => &["run", &seed, "--transactions"],
             Self::MixedSimulation => &["run", &seed, "--mixed"],
             Self::AmqpSimulation => &["run", &seed, "--amqp"],
+            Self::ServiceBusSimulation => &["run", &seed, "--servicebus"],
             Self::CrashPoints => &["--traces", "1", "--stop", "--seed", &seed],
             Self::Corruption => &["--files", FILES, "--stop", "--seed", &seed],
         };
@@ -121,6 +128,9 @@ impl Detector {
             }
             Self::MixedSimulation => format!("cargo xtask sim --seeds 1 --from {seed} --mixed"),
             Self::AmqpSimulation => format!("cargo xtask sim --seeds 1 --from {seed} --amqp"),
+            Self::ServiceBusSimulation => {
+                format!("cargo xtask sim --seeds 1 --from {seed} --servicebus")
+            }
             Self::CrashPoints | Self::Corruption => {
                 format!("cargo xtask {} {}", self.name(), self.arguments(seed).join(" "))
             }

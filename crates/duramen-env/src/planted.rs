@@ -87,11 +87,15 @@ pub enum Planted {
     KeepBinding,
     /// It keeps the exclusive queues of a node that has died.
     KeepExclusiveQueues,
+    /// A new leader forgets the locks of sessions.
+    ForgetSessionLocks,
+    /// The token of an earlier owner is valid for a session that was locked again.
+    AcceptOldSessionToken,
 }
 
 impl Planted {
     /// All bugs.
-    pub const ALL: [Self; 40] = [
+    pub const ALL: [Self; 42] = [
         Self::SkipFsync,
         Self::RetryFailedSync,
         Self::TruncateOnBadChecksum,
@@ -132,6 +136,8 @@ impl Planted {
         Self::DiscardBeforeCopy,
         Self::KeepBinding,
         Self::KeepExclusiveQueues,
+        Self::ForgetSessionLocks,
+        Self::AcceptOldSessionToken,
     ];
 
     /// Returns the bug's name on command lines, such as `forget-vote`.
@@ -178,6 +184,8 @@ impl Planted {
             Self::DiscardBeforeCopy => "discard-before-copy",
             Self::KeepBinding => "keep-binding",
             Self::KeepExclusiveQueues => "keep-exclusive-queues",
+            Self::ForgetSessionLocks => "forget-session-locks",
+            Self::AcceptOldSessionToken => "accept-old-session-token",
         }
     }
 

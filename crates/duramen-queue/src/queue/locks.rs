@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 use std::time::Duration;
 
+use duramen_env::planted::{Planted, is_planted};
+
 use super::session_waiters::Wish;
 use super::{CallError, Queue};
 use crate::call::{Reply, Ticket};
@@ -32,6 +34,9 @@ pub(super) struct Locks {
 impl Locks {
     pub(super) fn of(ledger: &Ledger, now: Duration) -> Self {
         let mut locks = Self::default();
+        if is_planted(Planted::ForgetSessionLocks) {
+            return locks;
+        }
         for (key, session) in &ledger.sessions.all {
             session.lock.iter().for_each(|lock| locks.start(*key, *lock, now));
         }
@@ -135,7 +140,8 @@ impl Queue {
         lock: &SessionLock,
     ) -> Result<NonZeroU64, QueueError> {
         let key = key_hash(&lock.name);
-        let is_valid = self.locks.by_token.get(&lock.token) == Some(&key)
+        let is_valid = (self.locks.by_token.get(&lock.token) == Some(&key)
+            || is_planted(Planted::AcceptOldSessionToken))
             && !self.locks.left(key, round.now.monotonic).is_zero();
         is_valid.then_some(key).ok_or(QueueError::SessionLost)
     }
