@@ -220,3 +220,6 @@ impl Peer {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

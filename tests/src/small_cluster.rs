@@ -190,7 +190,7 @@ fn time() -> Timestamp {
 }
 
 /// The options of a simulated node.
-fn options(node: u64, disk_reserve_bytes: u64) -> StartOptions {
+pub(crate) fn options(node: u64, disk_reserve_bytes: u64) -> StartOptions {
     StartOptions {
         node: NodeOptions {
             id: NodeId::new(node),
