@@ -15,7 +15,7 @@ from conftest import Cluster
 from test_grpc import stubs  # noqa: F401
 
 # The module of each client, and the field with its node's address.
-PROTOCOLS = {"native": "grpc", "kafka": "kafka", "amqp": "amqp", "sqs": "sqs", "pubsub": "pubsub", "azure": "azure"}
+PROTOCOLS = {"native": "grpc", "kafka": "kafka", "amqp": "amqp", "sqs": "sqs", "pubsub": "pubsub", "azure": "azure", "servicebus": "servicebus"}
 ROUNDS = int(os.environ.get("ROUNDS", "6"))
 KEYS = 4
 DEADLINE_SECONDS = 180 + ROUNDS
