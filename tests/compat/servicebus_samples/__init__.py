@@ -1,0 +1,1 @@
+"""Runs the samples of the Python client of Azure Service Bus."""
