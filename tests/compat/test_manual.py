@@ -23,6 +23,7 @@ TESTED_ELSEWHERE = ["docs/operate/security.md", "docs/operate/deploy.md", "docs/
 SECURED = {
     "docs/use/amqp.md": "",
     "docs/use/azure.md": "duramen user create shop --no-password",
+    "docs/use/servicebus.md": "duramen user create shop --no-password",
     "docs/use/sqs.md": "duramen user create shop --no-password",
     "docs/reference/cli.md": 'cp "$DURAMEN_TLS_CA" ca.pem; cp "$DURAMEN_TOKEN_FILE" admin.key; unset "${!DURAMEN_@}"',
     "docs/reference/permissions.md": """
