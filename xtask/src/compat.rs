@@ -26,6 +26,8 @@ variable DURAMEN names the program to test; without it, an optimized one is buil
   node        kafkajs
   pubsub-node Google's client of Pub/Sub for Node.js
   sqs-azure   the clients of Amazon SQS and Azure Storage Queue for Node
+  servicebus-node, servicebus-java, servicebus-go
+              the clients of Azure Service Bus; need npm, Maven and Go
   tools       Kafka's command-line tools and old Java clients; needs Maven
   frameworks  Kafka Streams and Kafka Connect; needs Maven
   changelog   the size of a transactional changelog, and five clients that read it; needs Go, npm
@@ -39,6 +41,7 @@ variable DURAMEN names the program to test; without it, an optimized one is buil
               needs root on Debian, helm or micromamba, and a static program";
 
 const ALL: &str = "python,python-sdk,java,spring,rabbitmq,clouds,go,node,pubsub-node,sqs-azure,tools,frameworks,changelog,rdkafka,librdkafka";
+const ALL: &str = "python,java,spring,rabbitmq,clouds,go,node,pubsub-node,sqs-azure,servicebus-node,servicebus-java,servicebus-go,tools,frameworks,changelog,rdkafka,librdkafka";
 
 /// Runs the chosen suites, even if one of them fails. Returns whether all passed.
 pub(crate) fn run(root: &Path, arguments: &[String]) -> bool {
@@ -96,7 +99,8 @@ fn suite(root: &Path, name: &str) -> Option<(Vec<Command>, Command)> {
         command.args(arguments.split(' ')).current_dir(root.join("tests/compat").join(dir));
         command
     };
-    let tool = |program: &str, arguments: &str| command(name, Path::new(program), arguments);
+    let dir = name.replace("servicebus-", "servicebus/");
+    let tool = |program: &str, arguments: &str| command(&dir, Path::new(program), arguments);
     let python = |arguments: &str| {
         let (python, install) =
             python::environment(root, "python", "tests/compat/requirements.txt");
@@ -125,9 +129,11 @@ fn suite(root: &Path, name: &str) -> Option<(Vec<Command>, Command)> {
         "record" => python("-m differential.record"),
         "screenshots" => python("-m console.screenshots"),
         "deploy" => (Vec::new(), tool("bash", "run")),
-        "java" | "spring" => (Vec::new(), tool("mvn", "--quiet --batch-mode test")),
-        "go" => (Vec::new(), tool("go", "test -count=1 -vet=off ./...")),
-        "node" | "pubsub-node" | "sqs-azure" => {
+        "java" | "spring" | "servicebus-java" => {
+            (Vec::new(), tool("mvn", "--quiet --batch-mode test"))
+        }
+        "go" | "servicebus-go" => (Vec::new(), tool("go", "test -count=1 -vet=off ./...")),
+        "node" | "pubsub-node" | "sqs-azure" | "servicebus-node" => {
             (vec![tool("npm", "ci --silent --no-audit --no-fund")], tool("node", "--test"))
         }
         _ => return None,
