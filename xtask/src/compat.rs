@@ -28,6 +28,8 @@ variable DURAMEN names the program to test; without it, an optimized one is buil
   sqs-azure   the clients of Amazon SQS and Azure Storage Queue for Node
   servicebus-node, servicebus-java, servicebus-go
               the clients of Azure Service Bus; need npm, Maven and Go
+  servicebus-samples
+              the samples of Azure Service Bus's client for Python; needs unshare and ip
   tools       Kafka's command-line tools and old Java clients; needs Maven
   frameworks  Kafka Streams and Kafka Connect; needs Maven
   changelog   the size of a transactional changelog, and five clients that read it; needs Go, npm
@@ -40,8 +42,7 @@ variable DURAMEN names the program to test; without it, an optimized one is buil
   deploy      packages, image, compose file, chart, systemd unit and alerts; runs only if named;
               needs root on Debian, helm or micromamba, and a static program";
 
-const ALL: &str = "python,python-sdk,java,spring,rabbitmq,clouds,go,node,pubsub-node,sqs-azure,tools,frameworks,changelog,rdkafka,librdkafka";
-const ALL: &str = "python,java,spring,rabbitmq,clouds,go,node,pubsub-node,sqs-azure,servicebus-node,servicebus-java,servicebus-go,tools,frameworks,changelog,rdkafka,librdkafka";
+const ALL: &str = "python,python-sdk,java,spring,rabbitmq,clouds,go,node,pubsub-node,sqs-azure,servicebus-samples,servicebus-node,servicebus-java,servicebus-go,tools,frameworks,changelog,rdkafka,librdkafka";
 
 /// Runs the chosen suites, even if one of them fails. Returns whether all passed.
 pub(crate) fn run(root: &Path, arguments: &[String]) -> bool {
@@ -125,6 +126,11 @@ fn suite(root: &Path, name: &str) -> Option<(Vec<Command>, Command)> {
             let (python, install) =
                 python::environment(root, name, "tests/compat/clouds/requirements.txt");
             (install, command("", &python, "-m clouds.run"))
+        }
+        "servicebus-samples" => {
+            let (python, install) =
+                python::environment(root, name, "tests/compat/servicebus_samples/requirements.txt");
+            (install, command("", &python, "-m servicebus_samples.run"))
         }
         "record" => python("-m differential.record"),
         "screenshots" => python("-m console.screenshots"),

@@ -122,6 +122,10 @@ impl Attachments {
         self.places.get(&(offset, kind)).map(|place| place.entry)
     }
 
+    pub(crate) fn bytes_of(&self, offset: Offset, kind: AttachmentKind) -> usize {
+        self.places.get(&(offset, kind)).map_or(0, |place| place.bytes as usize)
+    }
+
     pub(crate) fn oldest_entry(&self) -> Option<LedgerEntry> {
         self.entries.keys().next().copied()
     }

@@ -10,6 +10,7 @@ use duramen_env::panics::lock;
 use duramen_net::Opened;
 use duramen_net::limits::AUTHENTICATION_TIMEOUT;
 use fe2o3_amqp_types::definitions::Role;
+use fe2o3_amqp_types::messaging::DeliveryState;
 use fe2o3_amqp_types::performatives::{Attach, Close, Disposition, Performative};
 use tokio::io::AsyncRead;
 use tokio::sync::watch;
@@ -120,7 +121,7 @@ impl Reader<'_> {
             if body.is_empty() {
                 continue;
             }
-            match format::decode(&body.split_to(format::length(&body)?))? {
+            match format::performative(&body.split_to(format::length(&body)?))? {
                 Performative::Close(_) => return Ok(()),
                 Performative::Begin(_) if self.channels.len() >= limits::LINKS_MAX.into() => {
                     return Err(Condition::Limit.because("the connection has too many channels"));
@@ -212,8 +213,18 @@ impl Reader<'_> {
                     .extract_if((number, first)..=(number, last), |_, _| true),
             );
         }
+        if let Some(DeliveryState::TransactionalState(state)) = &it.state
+            && found.len() <= last.wrapping_sub(it.first) as usize
+        {
+            lock(&self.client.transactions).fail(&state.txn_id, &lock_lost(false));
+        }
         if found.is_empty() && !it.settled {
-            channel.settle(&Role::Sender, &[(it.first, lock_lost(false).rejected())]);
+            return channel.send(&Disposition {
+                role: Role::Sender,
+                settled: true,
+                state: Some(lock_lost(false).rejected()),
+                ..it
+            });
         }
         for ((_, id), (handle, receipt)) in found {
             if let Some(link) = self.links.get(&(number, handle)) {

@@ -90,7 +90,9 @@ impl Failure {
         Error {
             condition: ErrorCondition::Custom(self.condition.wire().0.into()),
             description: Some(self.text.clone()),
-            info: None,
+
+            // Python's client hangs without it.
+            info: Some(Box::default()),
         }
     }
 

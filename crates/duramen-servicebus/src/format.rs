@@ -9,6 +9,7 @@ mod check;
 pub(crate) mod ids;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use fe2o3_amqp_types::performatives::Performative;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_amqp::Value;
@@ -124,8 +125,16 @@ pub(crate) fn encode(value: &impl Serialize) -> Bytes {
 
 /// Decodes one value, after checking its lengths and its depth.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure> {
-    serde_amqp::from_slice(&check::checked(bytes)?)
-        .map_err(|error| Condition::Decode.because(error.to_string()))
+    from_checked(&check::checked(bytes, false)?)
+}
+
+/// The maps in a performative should have symbols as keys, but Microsoft's clients send strings.
+pub(crate) fn performative(bytes: &[u8]) -> Result<Performative, Failure> {
+    from_checked(&check::checked(bytes, true)?)
+}
+
+fn from_checked<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure> {
+    serde_amqp::from_slice(bytes).map_err(|error| Condition::Decode.because(error.to_string()))
 }
 
 pub(crate) fn as_text(value: &Value) -> Option<&str> {

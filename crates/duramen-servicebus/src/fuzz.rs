@@ -56,7 +56,7 @@ fn frame(bytes: &[u8]) -> Result<Performative, Failure> {
         decode::<Discharge>(value),
         decode::<Value>(value),
     ));
-    decode(value)
+    format::performative(value)
 }
 
 fn described(code: u64, fields: Vec<Value>) -> Value {

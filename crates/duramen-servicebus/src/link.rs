@@ -47,7 +47,7 @@ pub(crate) struct Link {
     abandoned: Mutex<Vec<Receipt>>,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Credit {
     /// The number of deliveries so far.
     count: u32,
@@ -169,11 +169,10 @@ impl Link {
         has_some
     }
 
-    /// Changes the credit, and tells the client.
-    fn announce(&self, drain: bool, change: impl FnOnce(&mut Credit)) {
+    /// Changes the credit, and tells the client if the change returns `true`.
+    fn announce(&self, drain: bool, change: impl FnOnce(&mut Credit) -> bool) {
         self.credit.send_modify(|it| {
-            change(it);
-            if !self.has_left() {
+            if change(it) && !self.has_left() {
                 self.channel.flow(Some(LinkFlow {
                     handle: self.handle,
                     count: it.count,
@@ -184,24 +183,39 @@ impl Link {
         });
     }
 
-    /// Uses up the credit of a client that has asked for that.
-    fn drain(&self) {
+    /// Uses up the credit of a client that has asked for that, unless it has changed its mind since.
+    fn drain(&self, asked: Credit) {
         self.announce(true, |it| {
-            *it = Credit { count: it.count.wrapping_add(it.left), left: 0, drain: false }
+            let is_current = *it == asked;
+            if is_current {
+                *it = Credit { count: it.count.wrapping_add(it.left), left: 0, drain: false };
+            }
+            is_current
         });
+    }
+
+    fn grant(&self, left: impl FnOnce(u32) -> u32) {
+        self.announce(false, |it| {
+            it.left = left(it.left);
+            true
+        });
+    }
+
+    fn remember(&self, id: u32, receipt: Receipt) {
+        let mut unsettled = lock(&self.client().unsettled);
+        if self.has_left() {
+            return;
+        }
+        if unsettled.len() >= limits::UNSETTLED_MAX {
+            unsettled.pop_first();
+        }
+        unsettled.insert((self.channel.number, id), (self.their_handle, receipt));
     }
 
     /// Sends a message, which is settled unless it has a receipt. Returns `false` if the client has left
     /// or has taken its credit back.
     async fn send(&self, tag: &[u8], message: &[u8], receipt: Option<Receipt>) -> bool {
-        let remember = |id| {
-            let mut unsettled = lock(&self.client().unsettled);
-            let Some(receipt) = receipt.filter(|_| !self.has_left()) else { return };
-            if unsettled.len() >= limits::UNSETTLED_MAX {
-                unsettled.pop_first();
-            }
-            unsettled.insert((self.channel.number, id), (self.their_handle, receipt));
-        };
+        let remember = |id| receipt.into_iter().for_each(|it| self.remember(id, it));
         self.use_credit()
             && self
                 .unless_left(self.channel.transfer(

@@ -64,15 +64,13 @@ pub(crate) async fn reply(
     request: &Message,
     transaction: Option<&[u8]>,
 ) -> Vec<u8> {
-    let (answer, [code, description, condition]) = match service {
-        Service::Tokens => (
-            put_token(client, request).await,
-            ["status-code", "status-description", "error-condition"],
-        ),
-        _ => (
-            manage(client, path, request, transaction).await,
-            ["statusCode", "statusDescription", "errorCondition"],
-        ),
+    let (answer, [code, description]) = match service {
+        Service::Tokens => {
+            (put_token(client, request).await, ["status-code", "status-description"])
+        }
+        _ => {
+            (manage(client, path, request, transaction).await, ["statusCode", "statusDescription"])
+        }
     };
     let mut reply = Message::default();
     reply.properties.correlation_id = request.properties.message_id.clone();
@@ -81,7 +79,7 @@ pub(crate) async fn reply(
         Err(failure) => {
             transaction.into_iter().for_each(|id| lock(&client.transactions).fail(id, &failure));
             let (symbol, status) = failure.condition.wire();
-            reply.application.insert(condition.to_owned(), Value::Symbol(symbol.into()));
+            reply.application.insert("errorCondition".to_owned(), Value::Symbol(symbol.into()));
             (status, failure.text, None)
         }
     };

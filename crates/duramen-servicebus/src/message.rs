@@ -143,9 +143,18 @@ impl Body {
 
 impl Message {
     pub(crate) fn parse(bytes: Bytes) -> Result<Self, Failure> {
-        let (mut message, mut body, mut rest) = (Self::default(), bytes.clone(), bytes.clone());
-        while let Some(section) = Section::split(&mut rest)?.filter(|it| it.code < DATA) {
-            if bytes.len() - rest.len() > PROPERTIES_BYTES_MAX {
+        let (mut message, mut body, mut rest) = (Self::default(), 0..0, bytes.clone());
+        // Python's client puts some annotations after the body.
+        while let Some(section) = Section::split(&mut rest)? {
+            let end = bytes.len() - rest.len();
+            if section.code >= DATA {
+                if !body.is_empty() && body.end + section.whole.len() != end {
+                    return Err(malformed());
+                }
+                body = end - section.whole.len() - body.len()..end;
+                continue;
+            }
+            if end - body.len() > PROPERTIES_BYTES_MAX {
                 return Err(Condition::TooLarge.because(format!(
                     "the properties of a message may have {PROPERTIES_BYTES_MAX} bytes"
                 )));
@@ -164,9 +173,8 @@ impl Message {
                         .ok_or_else(malformed)?
                 }
             }
-            body = rest.clone();
         }
-        Ok(Self { body: Body::parse(body)?, ..message })
+        Ok(Self { body: Body::parse(bytes.slice(body))?, ..message })
     }
 
     pub(crate) fn annotation(&self, name: &str) -> Option<&Value> {

@@ -52,7 +52,8 @@ pub(crate) fn dead_letter(mut properties: Vec<(&str, &Value)>) -> Verdict {
     let texts = properties
         .iter()
         .filter(|(name, _)| [DEAD_REASON, DEAD_DESCRIPTION].contains(name))
-        .filter_map(|(_, value)| as_text(value));
+        .filter_map(|(_, value)| as_text(value))
+        .filter(|it| !it.is_empty());
     let error = texts.collect::<Vec<_>>().join(": ");
     Outcome::Return(property_changes(properties), Fate::Reject(error))
 }

@@ -7,14 +7,12 @@ use duramen_queue::{
     Call, Counted, Filter, Job, JobAction, JobState, QueueError, Reply, Selection, Start,
 };
 use duramen_types::{FeatureLevel, Offset};
-use tokio::time::Instant;
 
 use super::Queues;
 use super::sources::{MessageId, OpenQueue, Source, authorize_definition};
 use crate::access::authorize::{Operation, Resource};
 use crate::access::session::Session;
 use crate::error::BrokerError;
-use crate::limits;
 use crate::parallel::in_parallel;
 
 /// Asks for a redrive or drop.

@@ -21,7 +21,7 @@ use crate::limits;
 /// With more partitions, a key could be in two of them, and have two holders.
 pub(super) fn check_partitions(state: &State, queue: &Queue) -> Result<(), BrokerError> {
     let topics = queue.topics.keys().filter_map(|id| state.topic_by_id(*id));
-    if topics.map(|it| it.partitions.len()).sum::<usize>() > 1 {
+    if queue.holder.is_some() || topics.map(|it| it.partitions.len()).sum::<usize>() > 1 {
         Err(needs_one_partition())
     } else {
         Ok(())

@@ -83,6 +83,8 @@ impl Ledgers {
                     let text = &text[..text.floor_char_boundary(limits::ERROR_TEXT_BYTES_MAX)];
                     write(LedgerChange::Attach(offset, Box::new(Attachment::Error(text.into()))));
                 }
+                (Item::State(name, ..), _)
+                    if ledger.is_some_and(|it| it.sessions.all.contains_key(&key_hash(name))) => {}
                 (Item::State(name, time, state), _) if examined.is_some() => {
                     open += limits::SESSION_WEIGHT;
                     require(

@@ -188,6 +188,12 @@ impl Queue {
             && let Some((offset, message)) = self.first_free()
         {
             if let Some(stored) = self.deliverable(round, offset, message)? {
+                // A queue that had an order before has hashed keys of any length.
+                if self.policy.key(&stored.record).is_none() {
+                    self.set(round, offset, Message { key: None, ..message });
+                    self.find_keys(round)?;
+                    continue;
+                }
                 return Ok(self.lock(
                     round,
                     &stored.record.key.unwrap_or_default(),

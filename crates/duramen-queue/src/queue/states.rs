@@ -40,10 +40,18 @@ impl Queue {
         {
             return Err(QueueError::TooManySessions);
         }
+        let (state, states) = (state.map(Attachment::State), &self.ledger.sessions.states);
+        if states.bytes >= limits::STATES_BYTES
+            && state
+                .as_ref()
+                .is_some_and(|it| it.bytes() > states.bytes_of(slot(key), AttachmentKind::State))
+        {
+            return Err(QueueError::TooManySessions);
+        }
         session.state_at = state.is_some().then_some(round.now.time);
         self.write(round, LedgerChange::Session(key, Box::new(session)));
         match state {
-            Some(state) => round.attach(self.id, slot(key), Attachment::State(state)),
+            Some(state) => round.attach(self.id, slot(key), state),
             None => drop(round.draft.contents.attachments.remove(&(
                 self.id,
                 slot(key),

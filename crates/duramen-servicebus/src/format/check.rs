@@ -34,16 +34,17 @@ pub(crate) fn content(mut value: &[u8]) -> Option<(u8, &[u8])> {
 }
 
 /// Checks that the bytes are one value within the limits, and returns them as the codec needs them.
-pub(super) fn checked(bytes: &[u8]) -> Result<Cow<'_, [u8]>, Failure> {
-    let (mut walk, mut rest) = (Walk { values: 0, unread: Vec::new() }, bytes);
+pub(super) fn checked(bytes: &[u8], needs_symbols: bool) -> Result<Cow<'_, [u8]>, Failure> {
+    let (mut walk, mut rest) = (Walk { values: 0, needs_symbols, patches: Vec::new() }, bytes);
     walk.value(&mut rest, 0).filter(|()| rest.is_empty()).ok_or_else(malformed)?;
-    if walk.unread.is_empty() {
+    if walk.patches.is_empty() {
         return Ok(bytes.into());
     }
     let (mut out, mut next) = (Vec::with_capacity(bytes.len()), 0);
-    for part in walk.unread {
+    for (part, instead) in walk.patches {
         let start = part.as_ptr().addr() - bytes.as_ptr().addr();
         out.extend(&bytes[next..start]);
+        out.extend(instead);
         next = start + part.len();
     }
     out.extend(&bytes[next..]);
@@ -68,8 +69,10 @@ fn number(code: u8, rest: &mut &[u8]) -> Option<usize> {
 
 struct Walk<'a> {
     values: usize,
-    /// The element types of empty arrays. The codec would take each for the start of the next value.
-    unread: Vec<&'a [u8]>,
+    /// Whether keys that are strings become symbols.
+    needs_symbols: bool,
+    /// Parts of the input, and what replaces each.
+    patches: Vec<(&'a [u8], Option<u8>)>,
 }
 
 impl<'a> Walk<'a> {
@@ -89,7 +92,16 @@ impl<'a> Walk<'a> {
             0xc0 | 0xd0 | 0xc1 | 0xd1 => {
                 let count =
                     number(code, &mut inner).filter(|count| code & 1 == 0 || count % 2 == 0)?;
-                (0..count).try_for_each(|_| self.value(&mut inner, depth + 1))?;
+                for place in 0..count {
+                    if let [string @ (0xa1 | 0xb1), ..] = inner
+                        && self.needs_symbols
+                        && code & 1 == 1
+                        && place % 2 == 0
+                    {
+                        self.patches.push((&inner[..1], Some(string + 2)));
+                    }
+                    self.value(&mut inner, depth + 1)?;
+                }
             }
             0xe0 | 0xf0 => self.array(number(code, &mut inner)?, &mut inner)?,
             _ => return (code < 0xc0).then_some(()),
@@ -100,7 +112,8 @@ impl<'a> Walk<'a> {
     /// The codec loses its place in arrays of lists, maps, arrays and described values.
     fn array(&mut self, count: usize, inner: &mut &'a [u8]) -> Option<()> {
         if count == 0 {
-            self.unread.push(std::mem::take(inner));
+            // The codec would take the type of the elements for the start of the next value.
+            self.patches.push((std::mem::take(inner), None));
             return Some(());
         }
         self.count(count)?;
@@ -125,7 +138,10 @@ mod tests {
             [&[0xf0, 0, 0, 0, 5][..], &u32::try_from(count).unwrap().to_be_bytes(), &[0x40]]
                 .concat()
         };
-        assert!(checked(&nested(DEPTH_MAX)).is_ok() && checked(&nulls(VALUES_MAX - 1)).is_ok());
+        assert!(
+            checked(&nested(DEPTH_MAX), false).is_ok()
+                && checked(&nulls(VALUES_MAX - 1), false).is_ok()
+        );
         let bad: [&[u8]; 6] = [
             &nested(DEPTH_MAX + 1),
             &nulls(VALUES_MAX),
@@ -135,7 +151,7 @@ mod tests {
             &[0x40, 0x40],
         ];
         for bytes in bad {
-            assert!(checked(bytes).is_err(), "{bytes:x?}");
+            assert!(checked(bytes, false).is_err(), "{bytes:x?}");
         }
     }
 

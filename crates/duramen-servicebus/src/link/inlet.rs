@@ -84,7 +84,7 @@ impl Inlet {
             });
         }
         if flow.echo && lock(&self.link.answer).is_none() {
-            self.link.announce(false, |_| {});
+            self.link.grant(|left| left);
         }
     }
 

@@ -133,7 +133,7 @@ impl Assembly {
 impl Intake {
     pub(super) fn accept(&self) {
         self.link.accept();
-        self.link.announce(false, |it| it.left = self.window);
+        self.link.grant(|_| self.window);
     }
 
     pub(super) fn settle(&self, states: &[(u32, DeliveryState)]) {
@@ -145,7 +145,7 @@ impl Intake {
         self.owed += u32::try_from(count).unwrap_or(0);
         if self.owed >= self.window / 4 {
             let owed = std::mem::take(&mut self.owed);
-            self.link.announce(false, |it| it.left = (it.left + owed).min(self.window));
+            self.link.grant(|left| (left + owed).min(self.window));
         }
     }
 }

@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 use super::{Link, session};
 use crate::entity::{Entity, Use};
 use crate::error::{Condition, Failure, persist};
-use crate::format::{as_integer, as_text, ids};
+use crate::format::{as_integer, ids};
 use crate::limits;
 use crate::message::Shown;
 use crate::settle::{self, Verdict};
@@ -28,8 +28,8 @@ use crate::settle::{self, Verdict};
 /// What a receiver's `attach` asks for.
 pub(super) struct Wishes {
     deletes: bool,
-    /// The name of a session, or none for any.
-    session: Option<Option<String>>,
+    /// The value of the filter, if the receiver wants a session.
+    session: Option<Value>,
     session_wait: Duration,
 }
 
@@ -37,10 +37,7 @@ impl Wishes {
     pub(super) fn of(theirs: &Attach) -> Result<Self, Failure> {
         let source = theirs.source.as_deref().cloned().unwrap_or_default();
         let mut filters = source.filter.unwrap_or_default();
-        let session = filters.swap_remove(session::FILTER).map(|it| match it {
-            Value::Described(it) => it.value,
-            plain => plain,
-        });
+        let session = filters.swap_remove(session::FILTER);
         if source.dynamic
             || !filters.is_empty()
             || matches!(source.distribution_mode, Some(DistributionMode::Copy))
@@ -54,7 +51,7 @@ impl Wishes {
             .and_then(|it| u64::try_from(as_integer(it.get("com.microsoft:timeout")?)?).ok());
         Ok(Self {
             deletes: theirs.snd_settle_mode == SenderSettleMode::Settled,
-            session: session.map(|it| as_text(&it).map(str::to_owned)),
+            session,
             session_wait: timeout
                 .map_or(limits::SESSION_WAIT, Duration::from_millis)
                 .min(limits::SESSION_WAIT),
@@ -87,7 +84,9 @@ pub(super) async fn serve(
     )
     .await?;
     let held = match wishes.session {
-        Some(name) => Some(session::accept(&link, entity.name(), name, wishes.session_wait).await?),
+        Some(filter) => {
+            Some(session::accept(&link, entity.name(), filter, wishes.session_wait).await?)
+        }
         None => {
             link.accept();
             None
@@ -126,29 +125,33 @@ impl Receiver<'_> {
             let user = client.session(&link.path)?;
             entity.refresh(&client.node, &user).await?;
             let count = (credit.left as usize).min(limits::CALL_MESSAGES);
-            if count == 0 {
-                link.drain();
-            } else if may_have_more || credit.drain {
+            if credit.drain && (count == 0 || !may_have_more) {
+                link.drain(credit);
+                may_have_more = true;
+            } else if may_have_more {
                 link.unless_left(user.reads().wait_for_short_debt()).await;
                 let started = client.now();
                 let received = persist(|| self.take(&user, count))
                     .await?
                     .filter(|it| !it.taken.deliveries.is_empty());
-                may_have_more =
-                    received.as_ref().is_some_and(|it| it.taken.deliveries.len() == count);
+                may_have_more = received
+                    .as_ref()
+                    .is_some_and(|it| credit.drain || it.taken.deliveries.len() == count);
                 match received {
                     Some(received) => {
                         entity.learn(&client.node, &user, &received.source).await?;
                         self.send(&user, &entity, received, started).await?
                     }
-                    None if credit.drain => link.drain(),
+
                     // The message that was announced may be for another receiver, or over a limit.
                     None => tokio::time::sleep(Duration::from_millis(1)).await,
                 }
             } else {
                 tokio::select! {
                     biased;
-                    _ = link.unless_left(link.wait_for(|it| it.drain || it.left == 0)) => {}
+                    _ = link.unless_left(link.wait_for(|it| it.drain || it.left == 0)) => {
+                        may_have_more = link.credit.borrow().left == 0;
+                    }
                     found = persist(|| self.watch(&user, count)) => may_have_more = found?,
                 }
             }
@@ -261,6 +264,16 @@ impl Receiver<'_> {
                 .map(|it| (it.receipt, std::mem::replace(&mut it.outcome, Outcome::Release)))
                 .collect();
             let results = settle::all(client, &user, &self.entity, outcomes).await;
+            for (it, result) in batch.iter().zip(&results) {
+                // Java's client then repeats its disposition.
+                if let (
+                    Some(id),
+                    Err(Failure { condition: Condition::Busy | Condition::Timeout, .. }),
+                ) = (it.id, result)
+                {
+                    self.link.remember(id, it.receipt);
+                }
+            }
             let states = batch.drain(..).zip(results).filter_map(|(it, result)| {
                 Some((
                     it.id?,

@@ -29,8 +29,8 @@ pub(super) fn offer_replies(
     }
     async move {
         admitted?;
-        while link.unless_left(link.wait_for(|it| it.drain)).await.is_some() {
-            link.drain();
+        while let Some(asked) = link.unless_left(link.wait_for(|it| it.drain)).await {
+            link.drain(asked);
         }
         Ok(())
     }
@@ -81,6 +81,10 @@ async fn answer_one(link: &Link, service: Service, transfer: Option<Incoming>) {
         Some(charge) => charge,
         None => client.responses.take(reply.len(), reply.len()).await,
     };
+    // Python's client gives credit only once.
+    if request.properties.reply_to.is_none() {
+        replies.credit.send_modify(|it| it.left = it.left.max(1));
+    }
     let tag = client.node.env.random.next_u64().to_be_bytes();
     while let Ok(Some(_)) =
         timeout(limits::PATIENCE, replies.unless_left(replies.wait_for(|it| it.left > 0))).await

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use super::Link;
 use crate::client::Held;
 use crate::error::{Condition, Failure, persist};
+use crate::format::as_text;
 use crate::limits;
 use crate::message::after;
 
@@ -26,28 +27,32 @@ const DOTNET_EPOCH_MS: i64 = 62_135_596_800_000;
 pub(super) async fn accept(
     link: &Link,
     queue: &str,
-    name: Option<String>,
+    mut filter: Value,
     wait: Duration,
 ) -> Result<SessionLock, Failure> {
     let (client, deadline) = (link.client(), Instant::now() + wait);
+    // Each client expects the name in the form of its own filter.
+    let name = match &mut filter {
+        Value::Described(it) => &mut it.value,
+        plain => plain,
+    };
     let token = client.node.env.random.next_u64();
     loop {
         let (session, started) = (client.session(&link.path)?, client.now());
         let wait = limits::WAIT_SLICE.min(deadline.saturating_duration_since(Instant::now()));
-        let wanted =
-            Accept { name: name.clone().map(String::into_bytes), token, lease: None, wait };
+        let wanted = Accept { name: as_text(name).map(Vec::from), token, lease: None, wait };
         if let Some(granted) =
             persist(|| client.node.broker.queues().accept_session(&session, queue, wanted.clone()))
                 .await?
         {
-            let shown = String::from_utf8_lossy(&granted.lock.name).into_owned();
+            *name = String::from_utf8_lossy(&granted.lock.name).into_owned().into();
             let held = Held { lock: granted.lock.clone(), open: BTreeSet::new() };
             lock(&client.sessions).insert((queue.to_owned(), granted.lock.name.clone()), held);
             let ticks = (after(started, granted.waited + granted.lease).as_millis()
                 + DOTNET_EPOCH_MS)
                 * 10_000;
             let one = |key: &str, value: Value| Some([(key.into(), value)].into_iter().collect());
-            link.accept_with(one(FILTER, shown.into()), one(LOCKED_UNTIL, ticks.into()));
+            link.accept_with(one(FILTER, filter), one(LOCKED_UNTIL, ticks.into()));
             return Ok(granted.lock);
         }
         if link.has_left() || Instant::now() >= deadline {

@@ -78,7 +78,9 @@ impl Call<'_> {
     pub(super) async fn recall(&self) -> Answer {
         let entity = self.entity().await?;
         let positions = self.list("sequence-numbers", |it| as_integer(it).map(ids::position))?;
-        let Some(&(place, _)) = positions.first() else { return Ok(None) };
+        let Some(&(place, _)) = positions.first() else {
+            return Ok(Some(map([("messages", Value::List(Vec::new()))])));
+        };
         let offsets: Option<Vec<_>> =
             positions.iter().map(|(own, offset)| offset.filter(|_| *own == place)).collect();
         let wanted = entity.sources.get(place).cloned().zip(offsets);

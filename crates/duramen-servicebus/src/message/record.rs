@@ -73,6 +73,11 @@ pub(crate) fn property_changes(properties: Vec<(&str, &Value)>) -> Vec<(String, 
 fn take_id(id: &mut Option<MessageId>) -> Option<String> {
     match id.take()? {
         MessageId::String(text) => Some(text),
+        // Python's client turns the ids of a received message into bytes.
+        MessageId::Binary(bytes) if str::from_utf8(&bytes).is_ok() => {
+            *id = Some(MessageId::Binary(bytes.clone()));
+            String::from_utf8(bytes.into_vec()).ok()
+        }
         other => Some(
             format::encode(id.insert(other)).iter().map(|byte| format!("{byte:02x}")).collect(),
         ),
