@@ -40,6 +40,13 @@ pub const DECODERS: &[Decoder] = &[
         seal: None,
         memory: MemoryLimit::MESSAGES,
     },
+    Decoder {
+        name: "servicebus-rule",
+        run: rule,
+        seeds: || vec![RULE.into()],
+        seal: None,
+        memory: MemoryLimit { base: 16 << 20, ..VALUES },
+    },
 ];
 
 const fn verdict(is_accepted: bool) -> Verdict {
@@ -141,4 +148,16 @@ fn messages() -> Vec<Vec<u8>> {
     [Body::Data("data".into()), Body::of_value(&format::map([("n", Value::Long(1))]))]
         .map(|body| Message { body, ..message.clone() }.encode())
         .into()
+}
+
+const RULE: &str = r#"{"if":{"sql":["'ab' LIKE 'a%' ESCAPE '!' AND -@n * 2.5 NOT IN (1, 2) OR EXISTS([b])",{"@n":["int","7"]}]},"do":["SET a = 'x'; SET a = a + p('a'); SET sys.TimeToLive = '0:2:0'; REMOVE b",{}]}"#;
+
+fn rule(bytes: &[u8]) -> Verdict {
+    let label = (crate::rules::default_label().0, String::from_utf8_lossy(bytes).into_owned());
+    let matches = crate::rules::Rules::of(&[label].into()).apply_with(
+        &Message::default(),
+        &|| 0,
+        &String::new,
+    );
+    verdict(matches.is_unchanged || !matches.changed.is_empty())
 }

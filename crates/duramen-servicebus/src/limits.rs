@@ -95,3 +95,19 @@ pub(crate) const SESSION_WAIT: Duration = Duration::from_secs(55);
 
 /// How long the links of an ending connection may take to finish their work.
 pub(crate) const CLOSE_WAIT: Duration = Duration::from_secs(5);
+
+/// Characters of a SQL filter or action, as in Azure.
+pub(crate) const SQL_CHARS_MAX: usize = 1_024;
+
+/// Nesting of a SQL expression. Its parser and its evaluation are recursive.
+pub(crate) const SQL_DEPTH_MAX: usize = 32;
+
+/// Bytes that a rule may copy or compare for one message. `LIKE` takes quadratic time, and each
+/// statement of an action can double a string.
+pub(crate) const RULE_WORK_MAX: usize = 1 << 20;
+
+/// Characters of a rule's name, as in Azure.
+pub(crate) const RULE_NAME_CHARS_MAX: usize = 50;
+
+/// Rules with actions in a subscription. Each can copy the properties of a message.
+pub(crate) const RULE_ACTIONS_MAX: usize = 32;
