@@ -47,6 +47,13 @@ pub const DECODERS: &[Decoder] = &[
         seal: None,
         memory: MemoryLimit { base: 16 << 20, ..VALUES },
     },
+    Decoder {
+        name: "servicebus-xml",
+        run: xml,
+        seeds: || vec![XML.into()],
+        seal: None,
+        memory: VALUES,
+    },
 ];
 
 const fn verdict(is_accepted: bool) -> Verdict {
@@ -160,4 +167,10 @@ fn rule(bytes: &[u8]) -> Verdict {
         &String::new,
     );
     verdict(matches.is_unchanged || !matches.changed.is_empty())
+}
+
+const XML: &str = r#"<entry><content><QueueDescription><LockDuration>PT1M0.5S</LockDuration><UserMetadata>&lt;&#65;</UserMetadata><Filter i:type="CorrelationFilter"><Properties><KeyValueOfstringanyType><Key>k</Key><Value i:type="x:int">1</Value></KeyValueOfstringanyType></Properties></Filter></QueueDescription></content></entry>"#;
+
+fn xml(bytes: &[u8]) -> Verdict {
+    verdict(crate::admin::decode(bytes).is_ok())
 }

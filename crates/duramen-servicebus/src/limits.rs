@@ -111,3 +111,18 @@ pub(crate) const RULE_NAME_CHARS_MAX: usize = 50;
 
 /// Rules with actions in a subscription. Each can copy the properties of a message.
 pub(crate) const RULE_ACTIONS_MAX: usize = 32;
+
+/// Size of an XML request. The largest useful one has a rule that fills the labels of a queue.
+pub(crate) const XML_BYTES_MAX: usize = 64 << 10;
+
+/// Nesting of XML. The parameters of a subscription's first rule are at level 8.
+pub(crate) const XML_DEPTH_MAX: usize = 12;
+
+/// Characters of `UserMetadata`, as in Azure.
+pub(crate) const USER_METADATA_CHARS_MAX: usize = 1_024;
+
+/// Entries in a page of a list. Clients ask for 100 by default.
+pub(crate) const PAGE_ENTRIES_MAX: usize = 1_000;
+
+/// Entities of a page whose messages are counted at the same time.
+pub(crate) const PARALLEL_COUNTS: usize = 16;

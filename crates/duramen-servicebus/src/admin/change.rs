@@ -1,0 +1,194 @@
+//! Creates and updates queues, topics and subscriptions.
+
+use duramen_broker::{Operation, QueueEdit, Resource};
+use duramen_metadata::{Settings, TopicEdit};
+use duramen_queue::keys::{self, DeadLetters};
+
+use super::describe::Counts;
+use super::find::Found;
+use super::properties::{CREATED, FORWARD_DEAD, FORWARD_TO, Kind, Properties, SESSION, UPDATED};
+use super::settings::{Change, edit};
+use super::xml::{self, Element};
+use super::{Call, Reply, rule};
+use crate::entity::{DEAD_LETTERS, FORWARD, NAME, SUBSCRIPTIONS, create, topic_of};
+use crate::error::{Condition, Failure};
+
+impl Call<'_> {
+    pub(super) async fn put(&self, path: &str) -> Reply {
+        let (name, description) = (self.node.name_of(path), xml::description(self.body)?);
+        let kind = match (description.name.as_str(), name.contains(SUBSCRIPTIONS)) {
+            ("QueueDescription", false) => Kind::Queue,
+            ("TopicDescription", false) => Kind::Topic,
+            ("SubscriptionDescription", true) => Kind::Subscription,
+            _ => return Err(Condition::Argument.because("the description does not fit the path")),
+        };
+        let mut new = Properties::read(kind, &description)?;
+        new.check()?;
+        new.set(UPDATED, &self.now());
+        if self.is_update() {
+            Box::pin(self.update(&name, new)).await?;
+        } else if !Box::pin(self.create(&name, path, new, &description)).await? {
+            return Err(
+                Condition::Exists.because(format!("The messaging entity '{path}' already exists."))
+            );
+        }
+        let housekeeping = self.node.broker.housekeeping();
+        housekeeping.refresh_metadata().await?;
+        housekeeping.spread_metadata().await;
+        let found = self.look_up(&name)?.ok_or_else(|| Failure::missing(path))?;
+        Ok(self.written(self.describe(&found, &Counts::default())?))
+    }
+
+    /// Returns `false` if the name is in use.
+    async fn create(
+        &self,
+        name: &str,
+        path: &str,
+        mut new: Properties,
+        description: &Element,
+    ) -> Result<bool, Failure> {
+        create::check_name(name)?;
+        let topic = topic_of(name);
+        let resource =
+            if new.kind == Kind::Topic { Resource::Topic(&topic) } else { Resource::Queue(name) };
+        self.user.authorize(Operation::Create, resource)?;
+        if self.look_up(name)?.is_some() {
+            return Ok(false);
+        }
+        new.set(CREATED, &self.now());
+        let mut changes = new.settings();
+        if new.kind == Kind::Topic {
+            changes.push((NAME, Some(path.to_owned())));
+            return create::topic(self.node, self.user, name, edit(name, &changes).set).await;
+        }
+        let mut settings = create::defaults(name, path);
+        if let Some((parent, _)) = name.split_once(SUBSCRIPTIONS) {
+            let found = self.existing(parent)?;
+            // A topic that a sender has created at its first use is a queue.
+            if found.kind() != Kind::Topic && !self.node.creates_entities {
+                return Err(Condition::NotAllowed.because(format!("'{parent}' is not a topic")));
+            }
+            changes.push(found.properties()?.window());
+            settings.extend([rule::first_label(description)?]);
+        }
+        let old = Properties::of(new.kind, &Settings::new())?;
+        changes.extend(self.forwarding(name, &old, &new).await?);
+        settings.extend(edit(name, &changes).set);
+        create::queue(self.node, self.user, name, settings).await
+    }
+
+    /// Changes the entity itself last, so that an interrupted call can be repeated.
+    async fn update(&self, name: &str, mut new: Properties) -> Result<(), Failure> {
+        let found = self.existing(name)?;
+        self.user.authorize(Operation::AlterConfigs, found.resource())?;
+        let old = found.properties()?;
+        if old.kind != new.kind {
+            return Err(Failure::missing(name));
+        }
+        if old.is_on(SESSION) != new.is_on(SESSION) {
+            return Err(Condition::NotAllowed
+                .because("RequiresSession cannot be changed: create another entity"));
+        }
+        new.set(CREATED, old.get(CREATED));
+        let mut changes = new.changes_from(&old);
+        changes.extend(self.forwarding(name, &old, &new).await?);
+        self.alter(&found, &changes, true).await?;
+        if old.window() != new.window() {
+            for queue in self.subscriptions(name)? {
+                self.alter(&Found::Queue(queue), &[new.window()], false).await?;
+            }
+        }
+        let dead_letters = self.look_up(&format!("{name}{DEAD_LETTERS}"))?;
+        if let Some(queue) = dead_letters
+            && old.lease() != new.lease()
+        {
+            self.alter(&queue, &[new.lease()], false).await?;
+        }
+        self.alter(&found, &changes, false).await
+    }
+
+    async fn alter(&self, found: &Found, changes: &[Change], dry_run: bool) -> Result<(), Failure> {
+        match found {
+            Found::Queue(it) => {
+                let edit = QueueEdit { dry_run, ..edit(&it.name, changes) };
+                self.queues().alter_queue(self.user, edit).await?;
+            }
+            Found::Topic(it) => {
+                let QueueEdit { name, set, unset, .. } = edit(&it.name, changes);
+                let edit = TopicEdit { name, set, unset, ..TopicEdit::default() };
+                self.node.broker.topics().alter_topic(self.user, &edit, dry_run).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks new targets, and returns the change of the topic for dead letters. The queue engine
+    /// writes directly to that topic, so neither rules nor forwarding would apply there.
+    async fn forwarding(
+        &self,
+        name: &str,
+        old: &Properties,
+        new: &Properties,
+    ) -> Result<Option<Change>, Failure> {
+        let rule = "ForwardDeadLetteredMessagesTo must name a queue without ForwardTo";
+        let path = new.get(FORWARD_TO);
+        if !path.is_empty() && path != old.get(FORWARD_TO) {
+            self.forward_target(name, path, "servicebussupplementaryauthorization").await?;
+            let own = topic_of(name);
+            let sources = self
+                .queues_where(|it| keys::DEAD_LETTERS.topic(&it.settings) == Some(own.as_str()))?;
+            if new.kind == Kind::Queue && !sources.is_empty() {
+                return Err(Condition::NotAllowed
+                    .because(format!("'{name}' receives dead letters, and {rule}")));
+            }
+        }
+        let path = new.get(FORWARD_DEAD);
+        if path == old.get(FORWARD_DEAD) {
+            return Ok(None);
+        }
+        if path.is_empty() {
+            let own = format!("{name}{DEAD_LETTERS}");
+            let topic = self.look_up(&own)?.and_then(|_| DeadLetters::copy_to(&topic_of(&own)));
+            return Ok(Some(keys::DEAD_LETTERS.change(topic)));
+        }
+        match self.forward_target(name, path, "servicebusdlqsupplementaryauthorization").await? {
+            Found::Queue(it) if !it.settings.contains_key(FORWARD) => {
+                let topic = DeadLetters::copy_to(&topic_of(&it.name)).ok_or_else(|| {
+                    Condition::NotAllowed
+                        .because(format!("a queue named '{path}' cannot receive dead letters"))
+                })?;
+                Ok(Some(keys::DEAD_LETTERS.change(Some(topic))))
+            }
+            _ => Err(Condition::NotAllowed.because(rule)),
+        }
+    }
+
+    /// Clients sign each request for its own entity, and send a token for the target in `header`.
+    async fn forward_target(
+        &self,
+        source: &str,
+        path: &str,
+        header: &str,
+    ) -> Result<Found, Failure> {
+        let name = self.node.name_of(path);
+        let topic = topic_of(&name);
+        self.user.authorize(Operation::Write, Resource::Topic(&topic))?;
+        if !self.grant.covers(path) {
+            let unsigned = || {
+                Condition::Unauthorized.because(format!("the request has no token for '{path}'"))
+            };
+            let token = self.request.header(header).ok_or_else(unsigned)?;
+            let grant = self.node.log_in(&self.request.remote, token).await?;
+            if !grant.covers(path) {
+                return Err(unsigned());
+            }
+            grant.session.authorize(Operation::Write, Resource::Topic(&topic))?;
+        }
+        let is_other = name != source && !name.contains('$') && !name.contains(SUBSCRIPTIONS);
+        self.look_up(&name)?.filter(|_| is_other).ok_or_else(|| {
+            Condition::Argument.because(format!(
+                "cannot forward to '{path}': the target must be another existing queue or topic"
+            ))
+        })
+    }
+}

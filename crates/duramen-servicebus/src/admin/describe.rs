@@ -1,0 +1,144 @@
+//! Shows entities with the counts of their messages.
+
+use bytes::Bytes;
+use duramen_broker::{Operation, Resource};
+use futures::future::join_all;
+use http::Response;
+
+use super::atom::{self, NO_TIME};
+use super::find::Found;
+use super::properties::Kind;
+use super::target::Page;
+use super::xml::leaf;
+use super::{Call, Reply};
+use crate::entity::{DEAD_LETTERS, SUBSCRIPTIONS};
+use crate::error::{Condition, Failure, persist};
+use crate::limits::PARALLEL_COUNTS;
+
+const COUNTS: &str = "http://schemas.microsoft.com/netservices/2011/06/servicebus";
+
+#[derive(Default)]
+pub(super) struct Counts {
+    /// Includes locked and deferred messages, as in Azure.
+    active: u64,
+    scheduled: u64,
+    dead: u64,
+    subscriptions: u64,
+}
+
+impl Counts {
+    fn to_xml(&self, kind: Kind) -> String {
+        // Some clients read 32 bits.
+        let number = |name: &str, count: u64| {
+            leaf(name, &i32::try_from(count).unwrap_or(i32::MAX).to_string())
+        };
+        let total = match kind {
+            Kind::Topic => number("SubscriptionCount", self.subscriptions),
+            _ => number("MessageCount", self.active + self.scheduled + self.dead),
+        };
+        let details = [
+            ("Active", self.active),
+            ("DeadLetter", self.dead),
+            ("Scheduled", self.scheduled),
+            ("Transfer", 0),
+            ("TransferDeadLetter", 0),
+        ];
+        let details = details
+            .map(|(name, count)| number(&format!("d2p1:{name}MessageCount"), count))
+            .concat();
+        format!(r#"{total}<CountDetails xmlns:d2p1="{COUNTS}">{details}</CountDetails>"#)
+    }
+}
+
+impl Call<'_> {
+    pub(super) fn namespace(&self) -> Response<Bytes> {
+        let fields = [
+            ("CreatedTime", NO_TIME),
+            ("MessagingSKU", "Standard"),
+            ("ModifiedTime", NO_TIME),
+            ("Name", "duramen"),
+            ("NamespaceType", "Messaging"),
+        ];
+        let content = fields.map(|(name, text)| leaf(name, text)).concat();
+        atom::response("entry", self.entry("$namespaceinfo", "duramen", "NamespaceInfo", &content))
+    }
+
+    pub(super) async fn get(&self, path: &str) -> Reply {
+        let name = self.node.name_of(path);
+        match self.find(&name)? {
+            Some(found) => Ok(atom::response("entry", self.counted(&found).await?)),
+            None if name.contains(SUBSCRIPTIONS) => Err(Failure::missing(path)),
+            // Azure answers with this feed, and Go's client compares its title.
+            None => Ok(self.feed("Publicly Listed Services", "", None)),
+        }
+    }
+
+    pub(super) async fn list(&self, kind: Kind, parent: &str) -> Reply {
+        let all = self.visible(kind, parent)?;
+        let (page, next) = Page::parse(self.request.head.uri.query())?.cut(&all);
+        let mut entries = String::new();
+        for some in page.chunks(PARALLEL_COUNTS) {
+            let counting: Vec<_> = some.iter().map(|it| self.counted(it)).collect();
+            for entry in join_all(counting).await {
+                entries.push_str(&entry?);
+            }
+        }
+        let title = format!("{kind:?}s");
+        Ok(self.feed(&title, &entries, next))
+    }
+
+    pub(super) fn describe(&self, found: &Found, counts: &Counts) -> Result<String, Failure> {
+        let (kind, path, url) = (found.kind(), found.path(), self.request.base_url());
+        let title = path.split_once("/Subscriptions/").map_or(path.as_str(), |it| it.1);
+        let host = url.split_once("://").unwrap_or_default().1;
+        let content = [found.properties()?.to_xml(host), counts.to_xml(kind)].concat();
+        Ok(self.entry(&path, title, &kind.element(), &content))
+    }
+
+    async fn counted(&self, found: &Found) -> Result<String, Failure> {
+        let mut counts = Counts::default();
+        if let Found::Queue(queue) = found {
+            counts = self.survey(&queue.name).await?;
+            let dead_letters = format!("{}{DEAD_LETTERS}", queue.name);
+            if self.look_up(&dead_letters)?.is_some() {
+                let dead = self.survey(&dead_letters).await?;
+                counts.dead = dead.active + dead.scheduled;
+            }
+            // Azure counts scheduled messages at the topic.
+            if found.kind() == Kind::Subscription {
+                counts.scheduled = 0;
+            }
+        } else {
+            for queue in self.subscriptions(&self.node.name_of(&found.path()))? {
+                counts.subscriptions += 1;
+                counts.scheduled = counts.scheduled.max(self.survey(&queue.name).await?.scheduled);
+            }
+        }
+        self.describe(found, &counts)
+    }
+
+    /// A queue counts as empty if the user may not describe it, or if it has just been deleted.
+    async fn survey(&self, name: &str) -> Result<Counts, Failure> {
+        let mut counts = Counts::default();
+        if !self.user.allows(Operation::Describe, Resource::Queue(name)) {
+            return Ok(counts);
+        }
+        let summaries = match persist(|| self.queues().survey_queue(self.user, name)).await {
+            Err(failure) if failure.condition == Condition::NotFound => Vec::new(),
+            summaries => summaries?,
+        };
+        for it in summaries {
+            counts.active += it.backlog + it.ready + it.leased + it.parked;
+            counts.scheduled += it.waiting;
+            counts.dead += it.dead;
+        }
+        if counts.scheduled > 0 {
+            let deferred = persist(|| self.queues().count_deferred(self.user, name))
+                .await?
+                .min(counts.scheduled);
+            counts.active += deferred;
+            counts.scheduled -= deferred;
+        }
+        Ok(counts)
+    }
+}
