@@ -25,6 +25,7 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 
 use crate::limits;
+use crate::nodes::servicebus::Entities;
 use crate::nodes::{ClusterPlan, LogTo, NodePlan, wait_ready};
 use faults::{FaultEffect, Faults};
 use processes::{ProcessEvent, Processes};
@@ -74,6 +75,9 @@ pub struct DevArgs {
     /// How long a new group of Kafka clients waits for more members
     #[arg(long, value_name = "MS", default_value_t = 0)]
     group_initial_delay_ms: u64,
+    /// Create the entities in this Config.json of Microsoft's Service Bus emulator
+    #[arg(long, value_name = "FILE")]
+    servicebus_config: Option<PathBuf>,
     /// Inject faults according to this plan (TOML) to test clients; see --faults-example
     #[arg(long, value_name = "FILE")]
     faults: Option<PathBuf>,
@@ -92,6 +96,7 @@ pub(crate) async fn run(args: DevArgs, mut context: Context) -> Result<(), CliEr
         return output::write(EXAMPLE.as_bytes());
     }
     let faults = read_faults(&args, &context.env)?;
+    let entities = args.servicebus_config.as_deref().map(Entities::read).transpose()?;
     let mut signals = Signals::new()?;
     let home = Home::open(&args)?;
     let (mut plan, _reservation) = match args.port {
@@ -129,7 +134,13 @@ pub(crate) async fn run(args: DevArgs, mut context: Context) -> Result<(), CliEr
     if let Some(faults) = &dev.faults {
         dev.reporter.faults_begin(faults.seed());
     }
-    let ready = wait_ready(&context, &plan, limits::READY_TIMEOUT);
+    let ready = async {
+        wait_ready(&context, &plan, limits::READY_TIMEOUT).await?;
+        match entities {
+            Some(entities) => Box::pin(entities.create(&context, &plan)).await,
+            None => Ok(()),
+        }
+    };
     let outcome = Box::pin(dev.run(ready, &mut signals)).await;
     drop(dev);
     home.close()?;

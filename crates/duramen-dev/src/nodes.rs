@@ -3,6 +3,7 @@
 mod local;
 mod ready;
 mod secure;
+pub(crate) mod servicebus;
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;

@@ -1,0 +1,174 @@
+//! Creates the entities in the `Config.json` of Microsoft's Service Bus emulator.
+//!
+//! The file uses the names of the administration API, so it is only rewritten as XML. A node checks it.
+
+use std::path::Path;
+
+use duramen_command::context::Context;
+use duramen_command::error::CliError;
+use duramen_command::http_client::HttpClient;
+use http::{Method, StatusCode};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use quick_xml::escape::{escape, unescape};
+use serde_json::Value;
+
+use super::ClusterPlan;
+use crate::limits;
+
+/// The path and the Atom entry of each entity.
+#[derive(Debug, Default)]
+pub(crate) struct Entities(Vec<(String, String)>);
+
+impl Entities {
+    pub(crate) fn read(path: &Path) -> Result<Self, CliError> {
+        let text = duramen_command::input::file_text(path).map_err(CliError::file("read", path))?;
+        Self::parse(&text).map_err(|error| CliError::Usage(format!("{}: {error}", path.display())))
+    }
+
+    fn parse(text: &str) -> Result<Self, String> {
+        let file: Value = serde_json::from_str(text.trim_start_matches('\u{feff}'))
+            .map_err(|it| it.to_string())?;
+        let Some([namespace]) = file["UserConfig"]["Namespaces"].as_array().map(Vec::as_slice)
+        else {
+            return Err("UserConfig.Namespaces must have one namespace".to_owned());
+        };
+        let mut all = Self::default();
+        for (name, queue) in named(namespace, "Queues")? {
+            all.add(name, "Queue", &elements(&queue["Properties"]));
+        }
+        for (parent, topic) in named(namespace, "Topics")? {
+            all.add(parent, "Topic", &elements(&topic["Properties"]));
+            for (name, subscription) in named(topic, "Subscriptions")? {
+                let (path, rules) =
+                    (format!("{parent}/Subscriptions/{name}"), named(subscription, "Rules")?);
+                // The first rule replaces `$Default`, which would accept all messages.
+                let first = rules
+                    .first()
+                    .map(|(name, it)| element("DefaultRuleDescription", &rule(name, it)));
+                let content = [elements(&subscription["Properties"]), first.unwrap_or_default()];
+                all.add(&path, "Subscription", &content.concat());
+                for (name, it) in rules {
+                    all.add(&format!("{path}/Rules/{name}"), "Rule", &rule(name, it));
+                }
+            }
+        }
+        Ok(all)
+    }
+
+    fn add(&mut self, path: &str, kind: &str, content: &str) {
+        let description = element(&format!("{kind}Description"), content);
+        self.0.push((path.to_owned(), format!("<entry><content>{description}</content></entry>")));
+    }
+
+    /// Creates the missing entities. One may forward to a later one, so failed requests are repeated
+    /// while others succeed.
+    pub(crate) async fn create(
+        mut self,
+        context: &Context,
+        plan: &ClusterPlan,
+    ) -> Result<(), CliError> {
+        let Some([_, _, amqp, _]) = plan.nodes.first().map(|it| &it.protocols) else {
+            return Ok(());
+        };
+        let mut client = HttpClient {
+            env: context.env.clone(),
+            address: amqp.clone(),
+            root: "/".to_owned(),
+            credentials: None,
+            timeout: limits::READY_TIMEOUT,
+        };
+        if let Some(files) = &plan.secure {
+            let login = files.admin_login()?;
+            if let Some(tls) = &login.tls {
+                client.env = tls.secure(context.env.clone())?;
+            }
+            client.credentials = login.credentials;
+        }
+        while !self.0.is_empty() {
+            let (before, mut errors) = (self.0.len(), String::new());
+            for (path, entry) in std::mem::take(&mut self.0) {
+                let encoded = utf8_percent_encode(&path, NON_ALPHANUMERIC).to_string();
+                let (status, body) =
+                    client.send(Method::PUT, &encoded, entry.clone().into()).await?;
+                if !matches!(status, StatusCode::CREATED | StatusCode::CONFLICT) {
+                    let reason = detail(&body).unwrap_or_else(|| status.to_string());
+                    errors += &format!("\n  {path}: {reason}");
+                    self.0.push((path, entry));
+                }
+            }
+            if self.0.len() == before {
+                return Err(CliError::Failed(format!(
+                    "could not create these Service Bus entities:{errors}"
+                )));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn detail(error: &[u8]) -> Option<String> {
+    let text = str::from_utf8(error).ok()?.split_once("<Detail>")?.1.split_once('<')?.0;
+    Some(unescape(text).ok()?.into_owned())
+}
+
+/// Returns the items of an optional list with their names.
+fn named<'a>(parent: &'a Value, list: &str) -> Result<Vec<(&'a str, &'a Value)>, String> {
+    let items: Option<Vec<_>> = match &parent[list] {
+        Value::Null => Some(Vec::new()),
+        Value::Array(all) => all.iter().map(|it| Some((it["Name"].as_str()?, it))).collect(),
+        _ => None,
+    };
+    items.ok_or_else(|| {
+        format!("{list} of {} must be a list of objects with a Name", parent["Name"])
+    })
+}
+
+fn element(name: &str, content: &str) -> String {
+    format!("<{name}>{content}</{name}>")
+}
+
+/// Writes a value as the content of an element.
+fn elements(value: &Value) -> String {
+    match value {
+        Value::Null => String::new(),
+        Value::String(text) => escape(text.as_str()).into_owned(),
+        Value::Array(all) => all.iter().map(|it| element("Item", &elements(it))).collect(),
+        Value::Object(all) => all
+            .iter()
+            .map(|(name, it)| match name.as_str() {
+                "Properties" | "Parameters" => element(name, &pairs(it)),
+                _ => element(name, &elements(it)),
+            })
+            .collect(),
+        other => other.to_string(),
+    }
+}
+
+fn pairs(object: &Value) -> String {
+    let all = object.as_object().into_iter().flatten().map(|(name, value)| {
+        let kind = match value {
+            Value::Bool(_) => "boolean",
+            Value::Number(it) => match it.as_i64().map(i32::try_from) {
+                Some(Ok(_)) => "int",
+                Some(Err(_)) => "long",
+                None => "double",
+            },
+            _ => "string",
+        };
+        let (name, value) = (escape(name.as_str()), elements(value));
+        element(
+            "KeyValueOfstringanyType",
+            &format!(r#"<Key>{name}</Key><Value type="{kind}">{value}</Value>"#),
+        )
+    });
+    all.collect()
+}
+
+fn rule(name: &str, rule: &Value) -> String {
+    let properties = &rule["Properties"];
+    let kind = format!("{}Filter", elements(&properties["FilterType"]));
+    let filter =
+        format!(r#"<Filter type="{kind}">{}</Filter>"#, elements(&properties[kind.as_str()]));
+    [filter, element("Action", &elements(&properties["Action"])), element("Name", &escape(name))]
+        .concat()
+}
