@@ -13,7 +13,9 @@ use duramen_topology::names::DEFAULT_HOST;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use crate::error::{Code, Failure};
-use crate::format::{Head, Kind, PROTOCOL_HEADER, as_text, decode_method, lost, put_method, table, text_value};
+use crate::format::{
+    Head, Kind, PROTOCOL_HEADER, as_text, decode_method, lost, put_method, table, text_value,
+};
 use crate::limits;
 use crate::node::Node;
 

@@ -1,0 +1,149 @@
+"""The administration API and the rules of Service Bus, with the official Python client."""
+
+import json
+from contextlib import closing
+from datetime import UTC, datetime, timedelta
+from http.client import HTTPConnection
+
+import pytest
+from azure.core.exceptions import HttpResponseError, ResourceExistsError, ResourceNotFoundError
+from azure.servicebus import ServiceBusClient, ServiceBusMessage
+from azure.servicebus.management import AuthorizationRule, CorrelationRuleFilter, FalseRuleFilter, SqlRuleAction, SqlRuleFilter
+from conftest import Cluster
+from servicebus_helpers import admin_client
+
+
+@pytest.fixture(scope="module")
+def admin(cluster):
+    with admin_client(cluster.nodes[1]["servicebus"]) as client:
+        yield client
+
+
+@pytest.fixture
+def bus(cluster):
+    with ServiceBusClient.from_connection_string(cluster.nodes[1]["servicebus"]) as client:
+        yield client
+
+
+def names(entities):
+    return [it.name for it in entities]
+
+
+def test_queue_is_created_updated_and_deleted(admin):
+    given = {
+        "lock_duration": timedelta(seconds=90),
+        "max_delivery_count": 2**31 - 1,
+        "requires_session": True,
+        "requires_duplicate_detection": True,
+        "default_message_time_to_live": timedelta(days=14),
+        "dead_lettering_on_message_expiration": True,
+        "enable_partitioning": True,
+        "user_metadata": '<a href="ü">&',
+    }
+    admin.update_queue(admin.create_queue("Orders", **given), status="SendDisabled")
+    queue = admin.get_queue("ORDERS")
+    assert {key: queue[key] for key in given} == given
+    assert queue.status == "SendDisabled"
+    listed = names(admin.list_queues()) + names(admin.list_topics())
+    assert [it for it in listed if "orders" in it.lower()] == ["Orders"]
+    with pytest.raises(HttpResponseError, match="RequiresSession"):
+        admin.update_queue(queue, requires_session=False)
+    for create in (admin.create_queue, admin.create_topic):
+        with pytest.raises(ResourceExistsError):
+            create("orders")
+    admin.delete_queue("orders")
+    for call in (admin.get_queue, admin.delete_queue):
+        with pytest.raises(ResourceNotFoundError):
+            call("orders")
+    admin.create_topic("orders")
+
+
+@pytest.mark.parametrize(
+    ("given", "cause"),
+    [
+        ({"max_message_size_in_kilobytes": 1025}, "MaxMessageSizeInKilobytes"),
+        ({"authorization_rules": [AuthorizationRule(key_name="k")]}, "AuthorizationRules"),
+        ({"user_metadata": "x" * 1025}, "UserMetadata"),
+        ({"user_metadata": "x" * 65536}, "65536 bytes"),
+        ({"forward_to": "nowhere"}, "nowhere"),
+        ({"requires_duplicate_detection": True, "duplicate_detection_history_time_window": timedelta(hours=2)}, "PT1H"),
+    ],
+)
+def test_rejected_property_is_named(admin, given, cause):
+    with pytest.raises(HttpResponseError, match=cause):
+        admin.create_queue("rejected", **given)
+
+
+def test_rules_select_and_change_messages(admin, bus):
+    admin.create_topic("news")
+    subscription = admin.create_subscription("news", "S")
+    at = ("news", "s")
+    admin.update_rule(*at, admin.get_rule(*at, "$Default"), filter=FalseRuleFilter())
+    admin.create_rule(*at, "a", filter=CorrelationRuleFilter(properties={"n": 1}))
+    admin.create_rule(*at, "b", filter=SqlRuleFilter("n > @n", parameters={"@n": 2.5}), action=SqlRuleAction("SET n = n * 10"))
+    with pytest.raises(HttpResponseError, match="expected"):
+        admin.create_rule(*at, "c", filter=SqlRuleFilter("n >"))
+    with pytest.raises(ResourceExistsError):
+        admin.create_rule(*at, "A")
+    admin.update_subscription("news", subscription, max_delivery_count=3)
+    assert names(admin.list_rules(*at, max_page_size=2)) == ["$Default", "a", "b"]
+    assert admin.get_rule(*at, "b").filter.parameters == {"@n": 2.5}
+    with bus.get_topic_sender("news") as sender:
+        sender.send_messages([ServiceBusMessage("m", application_properties={"n": n}) for n in (1, 2, 3)])
+    admin.delete_rule(*at, "a")
+    with bus.get_subscription_receiver(*at) as receiver:
+        got = [it.application_properties for it in receiver.peek_messages(5)]
+    assert got == [{b"n": 1}, {b"n": 30, b"RuleName": b"b"}]
+    assert names(admin.list_subscriptions("news")) == ["S"]
+    assert admin.get_topic_runtime_properties("news").subscription_count == 1
+    admin.delete_topic("news")
+    with pytest.raises(ResourceNotFoundError):
+        admin.get_subscription(*at)
+
+
+def test_forwarded_messages_are_counted(admin, bus):
+    admin.create_queue("end")
+    assert admin.create_queue("start", forward_to="end").forward_to.endswith("/end")
+    with pytest.raises(HttpResponseError, match="without ForwardTo"):
+        admin.create_queue("other", forward_dead_lettered_messages_to="start")
+    with bus.get_queue_sender("start") as sender:
+        sender.send_messages([ServiceBusMessage(it) for it in "abc"])
+        sender.schedule_messages(ServiceBusMessage("d"), datetime.now(UTC) + timedelta(hours=1))
+    with bus.get_queue_receiver("end", max_wait_time=10) as receiver:
+        receiver.defer_message(receiver.receive_messages()[0])
+        receiver.dead_letter_message(receiver.receive_messages()[0])
+    with bus.get_queue_receiver("end", sub_queue="deadletter") as receiver:
+        assert receiver.receive_messages(max_wait_time=10)
+    counts = admin.get_queue_runtime_properties("end")
+    assert (counts.active_message_count, counts.scheduled_message_count) == (2, 1)
+    assert (counts.dead_letter_message_count, counts.total_message_count) == (1, 4)
+
+
+def test_namespace_is_shown_except_to_browsers(admin, cluster):
+    assert admin.get_namespace_properties().name == "duramen"
+    for headers, status in [({}, 403), ({"Sec-Fetch-Mode": "cors"}, 200)]:
+        with closing(HTTPConnection(cluster.nodes[1]["amqp"], timeout=10)) as connection:
+            connection.request("GET", "/$namespaceinfo", headers={"Accept-Language": "*", **headers})
+            assert connection.getresponse().status == status
+
+
+def test_dev_creates_the_entities_of_the_emulators_file(tmp_path, capfd):
+    rule = {"FilterType": "Correlation", "CorrelationFilter": {"Properties": {"k": "<v>"}}}
+    subscription = {"Name": "s", "Rules": [{"Name": "r", "Properties": rule}]}
+    queue = {"Name": "q", "Properties": {"MaxDeliveryCount": 3, "ForwardTo": "t"}}
+    file = tmp_path / "Config.json"
+
+    def start(**namespace):
+        file.write_text(json.dumps({"UserConfig": {"Namespaces": [namespace]}}))
+        return Cluster(1, "--servicebus-config", str(file))
+
+    with pytest.raises(RuntimeError):
+        start(Queues=[queue])
+    assert "q: cannot forward to 't'" in capfd.readouterr().err
+    started = start(Queues=[queue], Topics=[{"Name": "t", "Subscriptions": [subscription]}])
+    try:
+        with admin_client(started.nodes[1]["servicebus"]) as admin:
+            assert admin.get_queue("q").max_delivery_count == 3
+            assert [it.filter.properties for it in admin.list_rules("t", "s")] == [{"k": "<v>"}]
+    finally:
+        started.stop()
