@@ -4,6 +4,7 @@ mod campaigns;
 mod compat;
 mod dist;
 mod go;
+mod grpc;
 mod process;
 mod python;
 mod steps;

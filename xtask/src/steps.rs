@@ -6,7 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use crate::process::{cargo, cargo_command, is_installed, output, succeeds, tool_command};
-use crate::{compat, go, python, say, testing, tidy};
+use crate::{compat, go, grpc, python, say, testing, tidy};
 
 /// One step, with its name.
 pub(crate) struct Step(&'static str, Work);
@@ -40,8 +40,9 @@ const BUILD: Step = Step("build", Work::Cargo("build --locked --workspace --test
 const RUST_TESTS: Step = Step("tests", Work::Call(testing::without_examples));
 const CLIENT_TESTS: Step = Step("clients and console", Work::Call(compat::in_check));
 
-const DOWNLOADS: [Step; 4] = [
+const DOWNLOADS: [Step; 5] = [
     Step("Python files", Work::Call(python::check)),
+    Step("protos and gRPC examples", Work::Call(grpc::check)),
     Step("Go files", Work::Call(go::check)),
     Step("licenses and bans", Work::Call(check_dependencies)),
     Step("Python clients", Work::Call(compat::install_for_check)),
