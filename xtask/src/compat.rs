@@ -24,6 +24,7 @@ variable DURAMEN names the program to test; without it, an optimized one is buil
   clouds      the tests of Google's Pub/Sub client, moto and Azure's queue client; needs unshare and ip
   go          franz-go, sarama and kafka-go
   node        kafkajs
+  generated   the gRPC examples in Go, Java and Node.js; needs Go, Maven and npm
   pubsub-node Google's client of Pub/Sub for Node.js
   sqs-azure   the clients of Amazon SQS and Azure Storage Queue for Node
   servicebus-node, servicebus-java, servicebus-go
@@ -42,7 +43,7 @@ variable DURAMEN names the program to test; without it, an optimized one is buil
   deploy      packages, image, compose file, chart, systemd unit and alerts; runs only if named;
               needs root on Debian, helm or micromamba, and a static program";
 
-const ALL: &str = "python,python-sdk,java,spring,rabbitmq,clouds,go,node,pubsub-node,sqs-azure,servicebus-samples,servicebus-node,servicebus-java,servicebus-go,tools,frameworks,changelog,rdkafka,librdkafka";
+const ALL: &str = "python,python-sdk,java,spring,rabbitmq,clouds,go,node,generated,pubsub-node,sqs-azure,servicebus-samples,servicebus-node,servicebus-java,servicebus-go,tools,frameworks,changelog,rdkafka,librdkafka";
 
 /// Runs the chosen suites, even if one of them fails. Returns whether all passed.
 pub(crate) fn run(root: &Path, arguments: &[String]) -> bool {
@@ -113,12 +114,14 @@ fn suite(root: &Path, name: &str) -> Option<(Vec<Command>, Command)> {
                 "-m pytest -q -rsfE --ignore=tools --ignore=deploy --ignore=frameworks --ignore=changelog",
             );
             let extension = target_dir(root).join(format!("debug/libduramen_python{DLL_SUFFIX}"));
-            test.arg("--ignore=python-sdk").env("DURAMEN_EXTENSION", extension);
+            test.args(["--ignore=python-sdk", "--ignore=stubs"])
+                .env("DURAMEN_EXTENSION", extension);
             (install, test)
         }
         "python-sdk" => python("-m pytest -q -s --confcutdir=. python-sdk"),
         "changelog" => python("-m pytest -q -s changelog"),
         "frameworks" => python("-m pytest -q --confcutdir=. frameworks"),
+        "generated" => python("-m pytest -q --confcutdir=. stubs"),
         "tools" => python("-m pytest -q --confcutdir=. tools"),
         "rdkafka" | "librdkafka" => python(&format!("librdkafka/run.py {name}")),
         "rabbitmq" => python("-m rabbitmq.run"),
