@@ -79,10 +79,17 @@ impl BackupService for BackupApi {
 
     async fn describe_partition(
         &self,
-        request: Request<v1::BackupPartition>,
+        request: Request<v1::DescribePartitionRequest>,
     ) -> Reply<v1::DescribePartitionResponse> {
         let (session, request) = split(request);
-        let name = partition_name(Some(request)).map_err(|it| status(&it))?;
+        let v1::DescribePartitionRequest { topic, topic_id, partition, metadata_index } = request;
+        let name = partition_name(Some(v1::BackupPartition {
+            topic,
+            topic_id,
+            partition,
+            metadata_index,
+        }))
+        .map_err(|it| status(&it))?;
         let state = self.broker.backup().partition_state(&session, &name).await;
         answered(state.map(|state| v1::DescribePartitionResponse {
             log_start_offset: state.log_start_offset.get(),
@@ -155,15 +162,15 @@ impl BackupService for BackupApi {
     async fn export_topology(
         &self,
         request: Request<v1::ExportTopologyRequest>,
-    ) -> Reply<v1::TopologyItems> {
+    ) -> Reply<v1::ExportTopologyResponse> {
         let (session, request) = split(request);
         let page = self.broker.exchanges().export(&session, &request.after).await;
-        answered(page.map(|items| v1::TopologyItems { items }))
+        answered(page.map(|items| v1::ExportTopologyResponse { items }))
     }
 
     async fn restore_topology(
         &self,
-        request: Request<v1::TopologyItems>,
+        request: Request<v1::RestoreTopologyRequest>,
     ) -> Reply<v1::RestoreTopologyResponse> {
         let (session, request) = split(request);
         let restored = self.broker.exchanges().restore(&session, &request.items).await;

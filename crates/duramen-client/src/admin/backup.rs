@@ -115,7 +115,15 @@ impl BackupAdmin {
         partition: &NamedPartition,
     ) -> Result<v1::DescribePartitionResponse, ClientError> {
         let call = self.call_leader("describe a partition", partition, |node, place| async move {
-            node.backup().describe_partition(place).await
+            let v1::BackupPartition { topic, topic_id, partition, metadata_index } = place;
+            node.backup()
+                .describe_partition(v1::DescribePartitionRequest {
+                    topic,
+                    topic_id,
+                    partition,
+                    metadata_index,
+                })
+                .await
         });
         Box::pin(call).await
     }
@@ -240,7 +248,9 @@ impl BackupAdmin {
     /// [`ClientError`].
     pub async fn restore_topology(&self, items: &[Bytes]) -> Result<(), ClientError> {
         let call = self.cluster.call_any("restore the exchanges", |node| async move {
-            node.backup().restore_topology(v1::TopologyItems { items: items.to_vec() }).await
+            node.backup()
+                .restore_topology(v1::RestoreTopologyRequest { items: items.to_vec() })
+                .await
         });
         Box::pin(call).await.map(drop)
     }

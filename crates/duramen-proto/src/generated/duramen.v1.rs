@@ -1400,6 +1400,18 @@ pub struct BackupPartition {
     #[prost(uint64, tag = "4")]
     pub metadata_index: u64,
 }
+/// The same fields as BackupPartition.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribePartitionRequest {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "3")]
+    pub partition: u32,
+    #[prost(uint64, tag = "4")]
+    pub metadata_index: u64,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DescribePartitionResponse {
     #[prost(uint64, tag = "1")]
@@ -1556,8 +1568,13 @@ pub struct ExportTopologyRequest {
     pub after: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TopologyItems {
+pub struct ExportTopologyResponse {
     /// Opaque. Empty after the last page.
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub items: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreTopologyRequest {
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub items: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
@@ -1672,7 +1689,7 @@ pub mod backup_service_client {
         /// Returns what a partition has removed, and what open transactions hold back.
         pub async fn describe_partition(
             &mut self,
-            request: impl tonic::IntoRequest<super::BackupPartition>,
+            request: impl tonic::IntoRequest<super::DescribePartitionRequest>,
         ) -> std::result::Result<
             tonic::Response<super::DescribePartitionResponse>,
             tonic::Status,
@@ -1828,7 +1845,10 @@ pub mod backup_service_client {
         pub async fn export_topology(
             &mut self,
             request: impl tonic::IntoRequest<super::ExportTopologyRequest>,
-        ) -> std::result::Result<tonic::Response<super::TopologyItems>, tonic::Status> {
+        ) -> std::result::Result<
+            tonic::Response<super::ExportTopologyResponse>,
+            tonic::Status,
+        > {
             self.inner
                 .ready()
                 .await
@@ -1850,7 +1870,7 @@ pub mod backup_service_client {
         /// A repeated call has no effect.
         pub async fn restore_topology(
             &mut self,
-            request: impl tonic::IntoRequest<super::TopologyItems>,
+            request: impl tonic::IntoRequest<super::RestoreTopologyRequest>,
         ) -> std::result::Result<
             tonic::Response<super::RestoreTopologyResponse>,
             tonic::Status,

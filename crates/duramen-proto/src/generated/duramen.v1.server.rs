@@ -1097,7 +1097,7 @@ pub mod backup_service_server {
         /// Returns what a partition has removed, and what open transactions hold back.
         async fn describe_partition(
             &self,
-            request: tonic::Request<crate::v1::BackupPartition>,
+            request: tonic::Request<crate::v1::DescribePartitionRequest>,
         ) -> std::result::Result<
             tonic::Response<crate::v1::DescribePartitionResponse>,
             tonic::Status,
@@ -1150,14 +1150,14 @@ pub mod backup_service_server {
             &self,
             request: tonic::Request<crate::v1::ExportTopologyRequest>,
         ) -> std::result::Result<
-            tonic::Response<crate::v1::TopologyItems>,
+            tonic::Response<crate::v1::ExportTopologyResponse>,
             tonic::Status,
         >;
         /// Adds items of ExportTopology. It replaces nothing, and skips a binding that lacks one of its ends.
         /// A repeated call has no effect.
         async fn restore_topology(
             &self,
-            request: tonic::Request<crate::v1::TopologyItems>,
+            request: tonic::Request<crate::v1::RestoreTopologyRequest>,
         ) -> std::result::Result<
             tonic::Response<crate::v1::RestoreTopologyResponse>,
             tonic::Status,
@@ -1289,7 +1289,7 @@ pub mod backup_service_server {
                     struct DescribePartitionSvc<T: BackupService>(pub Arc<T>);
                     impl<
                         T: BackupService,
-                    > tonic::server::UnaryService<crate::v1::BackupPartition>
+                    > tonic::server::UnaryService<crate::v1::DescribePartitionRequest>
                     for DescribePartitionSvc<T> {
                         type Response = crate::v1::DescribePartitionResponse;
                         type Future = BoxFuture<
@@ -1298,7 +1298,7 @@ pub mod backup_service_server {
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<crate::v1::BackupPartition>,
+                            request: tonic::Request<crate::v1::DescribePartitionRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
@@ -1564,7 +1564,7 @@ pub mod backup_service_server {
                         T: BackupService,
                     > tonic::server::UnaryService<crate::v1::ExportTopologyRequest>
                     for ExportTopologySvc<T> {
-                        type Response = crate::v1::TopologyItems;
+                        type Response = crate::v1::ExportTopologyResponse;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
                             tonic::Status,
@@ -1607,7 +1607,7 @@ pub mod backup_service_server {
                     struct RestoreTopologySvc<T: BackupService>(pub Arc<T>);
                     impl<
                         T: BackupService,
-                    > tonic::server::UnaryService<crate::v1::TopologyItems>
+                    > tonic::server::UnaryService<crate::v1::RestoreTopologyRequest>
                     for RestoreTopologySvc<T> {
                         type Response = crate::v1::RestoreTopologyResponse;
                         type Future = BoxFuture<
@@ -1616,7 +1616,7 @@ pub mod backup_service_server {
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<crate::v1::TopologyItems>,
+                            request: tonic::Request<crate::v1::RestoreTopologyRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
