@@ -82,7 +82,8 @@ pub struct Transfer<'a, J> {
 struct Item {
     /// Its partition and offset in the source.
     source: (PartitionId, Offset),
-    target: PartitionId,
+    /// `None` if the job has not selected the record.
+    target: Option<PartitionId>,
     /// `None` if an earlier run has stored it.
     delivery: Option<Delivery>,
 }
@@ -172,14 +173,16 @@ impl<J: Job> Transfer<'_, J> {
                 record = source.next() => record?,
             };
             let Some(record) = record else { break };
-            if !self.job.selects(&record) {
-                continue;
-            }
             // A stop must not come between sending a record and tracking it.
             let Ok(room) = items.reserve().await else { return Ok(()) };
-            let target = if self.by_key { by_key(&record, partitions) } else { record.partition };
             let mut item =
-                Item { source: (record.partition, record.offset), target, delivery: None };
+                Item { source: (record.partition, record.offset), target: None, delivery: None };
+            if !self.job.selects(&record) {
+                room.send(item);
+                continue;
+            }
+            let target = if self.by_key { by_key(&record, partitions) } else { record.partition };
+            item.target = Some(target);
             if let Some(left @ 1..) = stored.get_mut(&target) {
                 *left -= 1;
             } else {
@@ -205,9 +208,12 @@ impl<J: Job> Transfer<'_, J> {
     ) -> Result<(), J::Error> {
         let mut saved_at = Instant::now();
         while let Some(Item { source, target, delivery }) = sent.recv().await {
-            match delivery {
-                Some(delivery) => progress.note_written(source, (target, delivery.await?.offset)),
-                None => progress.note_found(source, target),
+            match (target, delivery) {
+                (None, _) => progress.pass(source),
+                (Some(target), Some(delivery)) => {
+                    progress.note_written(source, (target, delivery.await?.offset))
+                }
+                (Some(target), None) => progress.note_found(source, target),
             }
             if saved_at.elapsed() >= limits::COMMIT_INTERVAL {
                 self.job.save(progress).await?;

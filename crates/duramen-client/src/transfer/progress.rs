@@ -76,11 +76,16 @@ impl Progress {
         target.stored = target.stored.saturating_sub(1);
     }
 
-    fn advance(&mut self, (partition, offset): (PartitionId, Offset)) {
+    fn advance(&mut self, source: (PartitionId, Offset)) {
+        self.pass(source);
+        self.copied = self.copied.saturating_add(1);
+    }
+
+    /// Moves beyond a record of the source.
+    pub(super) fn pass(&mut self, (partition, offset): (PartitionId, Offset)) {
         if let Some(range) = self.ranges.offsets.get_mut(&partition) {
             range.start = range.start.max(offset.next());
         }
-        self.copied = self.copied.saturating_add(1);
     }
 
     /// Returns where the producer of the next attempt continues.

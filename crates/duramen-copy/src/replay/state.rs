@@ -17,6 +17,9 @@ use super::plan::Plan;
 /// The version of the file that this program writes and reads.
 const FORMAT: u32 = 2;
 
+/// The same with a filter, which a version that only knows [`FORMAT`] would ignore.
+const FILTERED: u32 = 3;
+
 /// The maximum size of a valid file, which contains only a few numbers per partition.
 const BYTES_MAX: u64 = 64 << 20;
 
@@ -69,7 +72,7 @@ impl State {
     ) -> Self {
         let place = |(partition, offset)| (partition, Target { offset, ..Target::default() });
         Self {
-            format: FORMAT,
+            format: if selection.filter.is_some() { FILTERED } else { FORMAT },
             cluster: cluster.to_string(),
             source: source.to_string(),
             target: target.to_string(),
@@ -159,7 +162,7 @@ impl State {
         let read = file.read_at(&mut bytes, 0).map_err(CliError::file("read", path))?;
         bytes.truncate(read);
         match serde_json::from_slice::<Format>(&bytes) {
-            Ok(Format { format: FORMAT }) => {}
+            Ok(Format { format: FORMAT | FILTERED }) => {}
             Ok(Format { format }) => return Err(other_version(path, format)),
             Err(error) => return Err(unreadable(path, &error)),
         }
@@ -303,7 +306,7 @@ mod tests {
     fn error_for_the_state_of_another_version_names_the_version() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("replay.json");
-        for (format, version) in [(1, "an earlier version"), (3, "a newer version")] {
+        for (format, version) in [(1, "an earlier version"), (4, "a newer version")] {
             std::fs::write(&path, format!("{{\"format\":{format},\"other\":0}}")).unwrap();
             let error = State::load(&RealDisk, &path).unwrap_err().full_text();
             assert!(error.contains(version), "{error}");
@@ -331,5 +334,22 @@ mod tests {
             std::fs::write(&path, bytes).unwrap();
             assert!(State::load(&RealDisk, &path).is_err(), "{bytes}");
         }
+    }
+
+    #[test]
+    fn filtered_replay_has_a_format_that_older_versions_refuse() {
+        let (disk, path) = (duramen_env::SimDisk::new(1), Path::new("/replay.json"));
+        let selection = Selection { filter: Some("key == a".into()), ..Selection::default() };
+        let plan = Plan { ranges: BTreeMap::new(), since_ms: None, until_ms: None };
+        let state = State::new(
+            ClusterId::NIL,
+            (TopicId::NIL, TopicId::NIL),
+            selection,
+            plan,
+            ProducerId::new(9),
+            BTreeMap::new(),
+        );
+        state.save(&disk, path).unwrap();
+        assert_eq!(State::load(&disk, path).unwrap().unwrap().format, 3);
     }
 }
