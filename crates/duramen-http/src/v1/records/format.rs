@@ -206,7 +206,7 @@ impl RecordJson {
         let [decoded_key, decoded] =
             [&record.key, &record.value].map(|it| known.describe(it.as_deref()?, &mut cutter));
         let amqp_properties = known.amqp.as_ref().and_then(|it| it.properties(record));
-        let amqp_properties = amqp_properties.map(|it| cutter.text(&it));
+        let amqp_properties = amqp_properties.filter(|it| it.len() <= bytes_max);
         let mut headers = Vec::new();
         for (name, value) in &record.headers {
             if cutter.bytes_max == 0 {
