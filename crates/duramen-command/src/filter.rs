@@ -40,7 +40,7 @@ impl RecordFilter {
         };
         filter.matches_with(&plain, &|path| match path {
             "" => record.value.map(Bytes::copy_from_slice),
-            path => field(record.value?, path).map(Bytes::from),
+            path => field(record.value.inspect(|it| warn_of_schema(it))?, path).map(Bytes::from),
         })
     }
 }
@@ -58,4 +58,12 @@ fn field(json: &[u8], path: &str) -> Option<String> {
         text = child.get();
     }
     Some(serde_json::from_str::<String>(text).unwrap_or_else(|_| text.to_owned()))
+}
+
+/// A value in the registry's format has no fields until it is decoded.
+fn warn_of_schema(value: &[u8]) {
+    static WARNED: std::sync::Once = std::sync::Once::new();
+    if let [0, _, _, _, _, ..] = value {
+        WARNED.call_once(|| crate::output::note("warning: a value seems to have a schema; only `consume --decode` lets --filter see its fields"));
+    }
 }
