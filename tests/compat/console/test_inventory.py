@@ -12,7 +12,7 @@ import pika
 import pytest
 from conftest import Cluster
 from http_api import Api
-from secured import HOST, HTTP, KAFKA, PATIENCE
+from secured import HOST, HTTP, KAFKA, PATIENCE, wait_for
 
 
 @pytest.fixture
@@ -109,7 +109,8 @@ def test_topology_and_connections_of_an_amqp_client_are_shown(page, audit):
         cluster.stop()
 
 
-def test_open_transaction_is_shown_and_aborted(page, audit, nodes, api, queue):
+@pytest.mark.timeout(300)
+def test_open_transaction_is_reported_everywhere_and_aborted(page, audit, nodes, api, queue):
     def findings(answer):
         return {it["check"] for it in answer["findings"]}
 
@@ -128,10 +129,11 @@ def test_open_transaction_is_shown_and_aborted(page, audit, nodes, api, queue):
     page.see("billing-2")
     audit()
 
+    wait_for(lambda: "min" in column(page, "transactions", "Open for")[0], patience=120)
+    page.open("", "billing-2: open for")
     printed = json.loads(nodes.printed_by("doctor --json"))
-    for answer in printed, api.get("/v1/problems"):
-        assert "dead-letters" in findings(answer)
-        assert "transactions could not be listed" not in json.dumps(answer)
+    assert {"open-transaction", "dead-letters"} <= findings(printed) & findings(api.get("/v1/problems"))
+    page.open("transactions")
     page.click("Abort")
     page.confirm("Abort the transaction", "Aborted")
     page.see("No transaction is open")
