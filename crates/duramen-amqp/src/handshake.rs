@@ -10,7 +10,7 @@ use duramen_auth::{Mode, Proof};
 use duramen_broker::{Broker, Credential, Session};
 use duramen_net::Remote;
 use duramen_topology::names::DEFAULT_HOST;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 
 use crate::error::{Code, Failure};
 use crate::format::{

@@ -219,7 +219,7 @@ impl SessionService for SessionApi {
         meter.admit(size(meter, &request)).await.map_err(|it| status(&it))?;
         let (queue, lock) = lock_from_wire(request.lock).map_err(|it| status(&it))?;
         let held = self.broker.queues().held(&session, &queue, &lock);
-        let stored = unless_lost(held.set_state(request.state).await);
+        let stored = unless_lost(held.set_state(request.state, request.sequence).await);
         answered(stored.map(|it| v1::SetSessionStateResponse { lock_lost: it.is_none() }))
     }
 

@@ -62,6 +62,8 @@ pub(crate) struct Session {
 pub(crate) struct Lock {
     pub(crate) token: u64,
     pub(crate) lease_ms: u32,
+    /// The highest number of a state that was stored under this lock.
+    pub(crate) written: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

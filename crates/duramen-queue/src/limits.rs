@@ -173,3 +173,6 @@ pub(crate) const LISTED_SESSIONS: usize = 1_000;
 
 /// Size of all states of a queue, above which none grows. Retention copies them forward.
 pub(crate) const STATES_BYTES: u64 = 1 << 30;
+
+/// Ended locks whose tokens a leader remembers, for the seconds that a call can be late.
+pub(crate) const ENDED_LOCKS: usize = 4_096;

@@ -44,7 +44,7 @@ pub struct Accept {
 pub struct SessionLock {
     /// The session's key.
     pub name: Vec<u8>,
-    /// The token of the [`Accept`].
+    /// Usually the token of the [`Accept`].
     pub token: u64,
 }
 
@@ -65,7 +65,9 @@ pub enum SessionAction {
     /// Returns [`SessionReply::State`].
     GetState,
     /// Replaces or deletes the state. Returns [`crate::Reply::Done`].
-    SetState(Option<Bytes>),
+    ///
+    /// A number other than 0 orders the states of one lock, so that a late call has no effect.
+    SetState(Option<Bytes>, u64),
 }
 
 /// The result of a [`SessionCall`].
@@ -103,7 +105,7 @@ impl SessionCall {
                     at_most("worker", take.worker.len(), limits::WORKER_NAME_BYTES_MAX, "bytes")
                         .and(at_most("unsettled", open.len(), limits::CALL_MESSAGES_MAX, "items"))
                 }
-                SessionAction::SetState(Some(state)) => {
+                SessionAction::SetState(Some(state), _) => {
                     at_most("state", state.len(), limits::SESSION_STATE_BYTES_MAX, "bytes")
                 }
                 _ => Ok(()),

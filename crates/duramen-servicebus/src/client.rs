@@ -1,7 +1,7 @@
 //! What the links of one connection share.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, Weak};
 
 use duramen_broker::{Receipt, Session};
@@ -37,6 +37,8 @@ pub(crate) struct Client {
     pub(crate) unsettled: Mutex<BTreeMap<(u16, u32), (u32, Receipt)>>,
     /// The sessions of its receivers, by their queue and name.
     pub(crate) sessions: Mutex<BTreeMap<(String, Vec<u8>), Held>>,
+    /// Orders the states that it stores.
+    pub(crate) next_state: AtomicU64,
     pub(crate) transactions: Mutex<Transactions>,
 }
 
@@ -63,6 +65,7 @@ impl Client {
             reply_links: Mutex::default(),
             unsettled: Mutex::default(),
             sessions: Mutex::default(),
+            next_state: AtomicU64::new(1),
             transactions: Mutex::default(),
         }
     }

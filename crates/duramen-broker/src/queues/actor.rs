@@ -54,7 +54,7 @@ impl Queues {
             Call::Settle(all) => {
                 all.iter().map(|it| size_of::<Settlement>() + it.outcome.bytes()).sum()
             }
-            Call::Session(SessionCall::Held(_, SessionAction::SetState(Some(state)))) => {
+            Call::Session(SessionCall::Held(_, SessionAction::SetState(Some(state), _))) => {
                 state.len()
             }
             Call::Session(SessionCall::Held(_, SessionAction::Take(_, open))) => {

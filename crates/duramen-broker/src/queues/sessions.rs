@@ -173,14 +173,14 @@ impl HeldSession<'_> {
             .ok_or(BrokerError::ShuttingDown)
     }
 
-    /// Replaces or deletes the state.
+    /// Replaces or deletes the state: see [`SessionAction::SetState`].
     ///
     /// # Errors
     /// [`BrokerError`].
     #[boxed]
-    pub async fn set_state(&self, state: Option<Bytes>) -> Result<(), BrokerError> {
+    pub async fn set_state(&self, state: Option<Bytes>, number: u64) -> Result<(), BrokerError> {
         self.session.admit_write(|| state.as_ref().map_or(0, Bytes::len)).await?;
-        self.call(SessionAction::SetState(state)).await.map(drop)
+        self.call(SessionAction::SetState(state, number)).await.map(drop)
     }
 
     async fn call(&self, action: SessionAction) -> Result<(Source, Reply), BrokerError> {

@@ -1,6 +1,7 @@
 //! Sessions: a worker locks one key of a queue, and receives that key's messages in order.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -87,7 +88,12 @@ impl Queue {
         let holder = Arc::new(Holder { queue: self.clone(), place, proof, lease, end });
         let (open, closed) = oneshot::channel();
         self.cluster.env.tasks.request("session", Arc::clone(&holder).keep(closed)).detach();
-        Ok(Some(QueueSession { holder, unsettled: BTreeSet::new(), _open: open }))
+        Ok(Some(QueueSession {
+            holder,
+            unsettled: BTreeSet::new(),
+            next_state: AtomicU64::new(1),
+            _open: open,
+        }))
     }
 }
 
@@ -114,6 +120,7 @@ pub struct QueueSession {
     holder: Arc<Holder>,
     /// The receipts that the application has. The leader repeats all other deliveries.
     unsettled: BTreeSet<Bytes>,
+    next_state: AtomicU64,
     /// Dropping this ends the background task.
     _open: oneshot::Sender<()>,
 }
@@ -200,10 +207,14 @@ impl QueueSession {
 
     /// Stores a state of up to 256 KiB, or deletes it. The state outlives the lock and the messages.
     pub async fn set_state(&self, state: Option<Bytes>) -> Result<(), ClientError> {
+        let sequence = self.next_state.fetch_add(1, Ordering::Relaxed);
         let Holder { queue, place, proof, .. } = &*self.holder;
         let call = |node: Arc<Node>| {
-            let request =
-                v1::SetSessionStateRequest { lock: Some(proof.clone()), state: state.clone() };
+            let request = v1::SetSessionStateRequest {
+                lock: Some(proof.clone()),
+                state: state.clone(),
+                sequence,
+            };
             async move { node.sessions().set_session_state(request).await }
         };
         let answer = queue.call_waiting(place, "store the state", Duration::ZERO, call).await?;

@@ -5550,6 +5550,10 @@ pub struct SetSessionStateRequest {
     /// At most 256 KiB. Absent: deletes the state.
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub state: ::core::option::Option<::prost::bytes::Bytes>,
+    /// Raise it for each new state of one lock. A repeated or late call then has no effect. 0 always
+    /// stores the state.
+    #[prost(uint64, tag = "3")]
+    pub sequence: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetSessionStateResponse {

@@ -3,7 +3,7 @@
 //! A lock is in the ledger before its worker hears of it. Only its end is in the leader's memory, and
 //! a new leader restarts it, so it never ends earlier than its worker was told.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::num::NonZeroU64;
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use crate::ledger::Ledger;
 use crate::limits;
 use crate::policy::key_hash;
 use crate::round::{Phase, Round};
-use crate::session_call::{Granted, SessionAction, SessionCall, SessionLock, SessionReply};
+use crate::session_call::{Accept, Granted, SessionAction, SessionCall, SessionLock, SessionReply};
 
 /// The lease of a session's message, which the end of the lock cuts short.
 pub(super) const WITH_THE_LOCK: Duration = Duration::from_millis(u32::MAX as u64);
@@ -29,6 +29,8 @@ pub(super) struct Locks {
     ends: BTreeMap<NonZeroU64, Duration>,
     by_end: BTreeSet<(Duration, NonZeroU64)>,
     by_token: BTreeMap<u64, NonZeroU64>,
+    /// The tokens of the last locks that have ended.
+    ended: VecDeque<u64>,
 }
 
 impl Locks {
@@ -58,6 +60,14 @@ impl Locks {
         self.by_token.remove(&lock.token);
     }
 
+    /// Returns another token instead of a used one, so that a late call revives no former holder.
+    pub(super) fn unused(&self, mut token: u64) -> u64 {
+        while self.ended.contains(&token) {
+            token = token.wrapping_add(1);
+        }
+        token
+    }
+
     pub(super) fn contains(&self, key: NonZeroU64) -> bool {
         self.ends.contains_key(&key)
     }
@@ -83,6 +93,7 @@ impl Queue {
         let wait = call.wait();
         let (lock, action) = match call {
             SessionCall::Accept(accept) => {
+                let accept = Accept { token: self.locks.unused(accept.token), ..accept };
                 self.add_session_waiter(round, ticket, wait, Wish::Accept(accept));
                 return Ok(None);
             }
@@ -114,8 +125,8 @@ impl Queue {
             SessionAction::GetState => {
                 Some(Reply::Session(SessionReply::State(self.state(round, key?)?)))
             }
-            SessionAction::SetState(state) => {
-                self.set_state(round, key?, state)?;
+            SessionAction::SetState(state, number) => {
+                self.set_state(round, key?, state, number)?;
                 Some(Reply::Done)
             }
         })
@@ -180,7 +191,7 @@ impl Queue {
             round,
             Session {
                 name: name.to_vec(),
-                lock: Some(Lock { token, lease_ms }),
+                lock: Some(Lock { token, lease_ms, written: 0 }),
                 ..self.session(key)
             },
         ))
@@ -219,7 +230,11 @@ impl Queue {
             }
         }
         let mut session = self.session(key);
-        session.lock.take().into_iter().for_each(|lock| self.locks.remove(key, lock));
+        if let Some(lock) = session.lock.take() {
+            self.locks.remove(key, lock);
+            self.locks.ended.truncate(limits::ENDED_LOCKS - 1);
+            self.locks.ended.push_front(lock.token);
+        }
         self.write(round, LedgerChange::Session(key, Box::new(session)));
     }
 }

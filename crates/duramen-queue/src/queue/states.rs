@@ -32,8 +32,14 @@ impl Queue {
         round: &mut Round<'_>,
         key: NonZeroU64,
         state: Option<Bytes>,
+        number: u64,
     ) -> Result<(), QueueError> {
         let mut session = self.session(key);
+        if let Some(lock) = session.lock.as_mut().filter(|_| number > 0)
+            && std::mem::replace(&mut lock.written, number) >= number
+        {
+            return Ok(());
+        }
         if state.is_some()
             && session.state_at.is_none()
             && round.open_messages - self.ledger.messages.len() >= limits::ROOM_FOR_STATES

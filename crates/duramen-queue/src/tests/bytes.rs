@@ -56,7 +56,7 @@ fn changes() -> Vec<(Change, String)> {
     let selection = Selection { offsets: at(2)..at(3), filter: "f".into(), force: true };
     let moved = job(1, JobAction::MoveTo("t".into()));
     let job = Job { selection, interval_us: 4, total: 7, processed: 5, started_at: time, ..moved };
-    let lock = Some(Lock { token: 7, lease_ms: 1_000 });
+    let lock = Some(Lock { token: 7, lease_ms: 1_000, written: 2 });
     let session = Session { name: b"k".to_vec(), lock, state_at: Some(time) };
     let ledger = [
         (L::Begin(Origin { offset: at(1), resets: 2, request: 3, removed: 4 }), "00 01020304"),
@@ -73,7 +73,7 @@ fn changes() -> Vec<(Change, String)> {
         (L::Attach(at(5), Attachment::Error("e".into()).into()), "07 05 01 0165"),
         (L::Attached(at(5), AttachmentKind::Error, place), "08 05 01 08ac02"),
         (set(State::Deferred), "02 0501 04 04030201 0109"),
-        (L::Session(key.unwrap(), session.into()), "0a 09 016b 0107e807 0106"),
+        (L::Session(key.unwrap(), session.into()), "0a 09 016b 0107e80702 0106"),
         (L::Attach(at(9), Attachment::State("s".into()).into()), "07 09 02 0173"),
         (L::Attached(at(9), AttachmentKind::State, place), "08 09 02 08ac02"),
     ];
@@ -212,7 +212,7 @@ fn calls_of_sessions_and_deferral_have_fixed_bytes() {
         (SessionAction::Watch(ms(1_000)), "01 0100"),
         (SessionAction::Release, "03"),
         (SessionAction::GetState, "04"),
-        (SessionAction::SetState(Some("s".into())), "05 010173"),
+        (SessionAction::SetState(Some("s".into()), 2), "05 010173 02"),
     ]);
     let granted = Granted { lock, lease: ms(5_000), waited: ms(6_000) };
     check(&[

@@ -19,7 +19,7 @@ pub(super) fn held(lock: &SessionLock, action: SessionAction) -> Call {
 }
 
 fn store(state: &str) -> SessionAction {
-    SessionAction::SetState(Some(state.to_owned().into()))
+    SessionAction::SetState(Some(state.to_owned().into()), 0)
 }
 
 impl Harness {
@@ -142,7 +142,7 @@ fn state_survives_its_lock_trims_and_a_reset_until_it_is_deleted() {
     queue.trim_and_change_leader();
     let lock = queue.lock(Some("a"), 2).unwrap();
     assert_eq!(queue.state(&lock).unwrap(), "paid");
-    queue.call(held(&lock, SessionAction::SetState(None))).unwrap();
+    queue.call(held(&lock, SessionAction::SetState(None, 0))).unwrap();
     assert_eq!(queue.state(&lock), None);
     queue.call(held(&lock, SessionAction::Release)).unwrap();
     assert_eq!(queue.follower.open_messages(), 0);
@@ -211,4 +211,20 @@ fn queue_has_a_limited_number_of_locks() {
     assert_eq!(queue.call(accept(Some("a"), 0)), Err(QueueError::TooManySessions));
     queue.call(held(&locks[0], SessionAction::Release)).unwrap();
     assert!(queue.lock(Some("a"), 0).is_some());
+}
+
+#[test]
+fn late_calls_revive_neither_an_old_state_nor_an_old_owner() {
+    let mut queue = Harness::new(ON, &["key=a"]);
+    let lock = queue.lock(Some("a"), 1).unwrap();
+    let store = |text: &'static str, number| {
+        held(&lock, SessionAction::SetState(Some(text.into()), number))
+    };
+    queue.call(store("new", 2)).unwrap();
+    queue.change_leader();
+    queue.call(store("old", 1)).unwrap();
+    assert_eq!(queue.state(&lock).unwrap(), "new");
+    queue.call(held(&lock, SessionAction::Release)).unwrap();
+    queue.lock(Some("a"), 1).unwrap();
+    assert_eq!(queue.call(store("late", 3)), Err(QueueError::SessionLost));
 }

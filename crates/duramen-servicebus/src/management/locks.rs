@@ -1,5 +1,7 @@
 //! The requests about locked messages and sessions.
 
+use std::sync::atomic::Ordering;
+
 use duramen_broker::Receipt;
 use duramen_env::panics::lock;
 use duramen_queue::{Fate, Outcome, SessionLock};
@@ -138,7 +140,8 @@ impl Call<'_> {
         };
         let lock = self.held(&entity)?;
         let session = self.queues().held(&self.user, entity.name(), &lock);
-        persist(|| session.set_state(state.clone())).await?;
+        let number = self.client.next_state.fetch_add(1, Ordering::Relaxed);
+        persist(|| session.set_state(state.clone(), number)).await?;
         DONE
     }
 
