@@ -38,7 +38,7 @@ def test_mistake_in_the_protos_is_rejected(rule, tmp_path):
 
 @pytest.mark.parametrize("language", FILES)
 def test_page_shows_the_examples_and_they_are_short(language):
-    examples = [source(ROOT / "examples" / language, name).read_text() for name in NAMES]
+    examples = [source(ROOT / "docs/examples" / language, name).read_text() for name in NAMES]
     assert blocks(language, FILES[language].split(".")[-1]) == examples
     for lines in map(str.splitlines, examples):
         assert len(lines) <= 40

@@ -26,8 +26,8 @@ class Examples:
     """A copy of the examples in one language."""
 
     def __init__(self, language):
-        self.language, self.home = language, ROOT / "target/compat/generated/examples" / language
-        for original, copy in [(ROOT / "proto", self.home.parents[1] / "proto"), (ROOT / "examples" / language, self.home)]:
+        self.language, self.home = language, ROOT / "target/compat/generated/docs/examples" / language
+        for original, copy in [(ROOT / "proto", self.home.parents[2] / "proto"), (ROOT / "docs/examples" / language, self.home)]:
             shutil.rmtree(copy, ignore_errors=True)
             shutil.copytree(original, copy, ignore=shutil.ignore_patterns("bin", "generated", "node_modules", "target"))
         for name, diff in zip(["secured", "several"], blocks(language, "diff"), strict=False):

@@ -1,7 +1,7 @@
 version: v2
 clean: true
 inputs:
-  - directory: ../../proto
+  - directory: ../../../proto
 plugins:
   - local: [go, run, google.golang.org/protobuf/cmd/protoc-gen-go]
     out: generated

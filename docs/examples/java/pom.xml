@@ -46,7 +46,7 @@
         <artifactId>protobuf-maven-plugin</artifactId>
         <version>0.6.1</version>
         <configuration>
-          <protoSourceRoot>../../proto</protoSourceRoot>
+          <protoSourceRoot>../../../proto</protoSourceRoot>
           <includes>
             <include>duramen/v1/*.proto</include>
           </includes>

@@ -5,7 +5,7 @@ import grpc from "@grpc/grpc-js";
 import { loadSync } from "@grpc/proto-loader";
 
 const [server, topic] = process.argv.slice(2);
-const options = { includeDirs: ["../../proto"], longs: Number, enums: String, defaults: true };
+const options = { includeDirs: ["../../../proto"], longs: Number, enums: String, defaults: true };
 /** @type {import("./generated/log").ProtoGrpcType} */
 const { duramen } = /** @type {any} */ (grpc.loadPackageDefinition(loadSync("duramen/v1/log.proto", options)));
 const credentials = grpc.credentials.createInsecure();
