@@ -16,5 +16,6 @@ pub(crate) fn check(root: &Path) -> bool {
         && run("python3", "protos.py")
         && run("npm", "run --silent layout")
         && run("npm", "run --silent types")
+        && run("npm", "run --silent servicebus")
         && run("npm", "run --silent generate")
 }
