@@ -119,6 +119,15 @@ def test_forwarded_messages_are_counted(admin, bus):
     assert (counts.dead_letter_message_count, counts.total_message_count) == (1, 4)
 
 
+def test_target_of_dead_letters_is_deleted_only_after_its_source(admin):
+    admin.create_queue("failures")
+    admin.create_queue("failing", forward_dead_lettered_messages_to="failures")
+    with pytest.raises(HttpResponseError, match="ForwardDeadLetteredMessagesTo"):
+        admin.delete_queue("failures")
+    admin.delete_queue("failing")
+    admin.delete_queue("failures")
+
+
 def test_namespace_is_shown_except_to_browsers(admin, cluster):
     assert admin.get_namespace_properties().name == "duramen"
     for headers, status in [({}, 403), ({"Sec-Fetch-Mode": "cors"}, 200)]:

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use duramen_broker::labels::is_topic_of;
 use duramen_broker::{Operation, Resource};
 use duramen_metadata::Queue;
+use duramen_queue::keys;
 use http::Response;
 
 use super::find::Found;
+use super::properties::Kind;
 use super::{Call, Reply};
 use crate::entity::{DEAD_LETTERS, topic_of};
 use crate::error::{Condition, Failure};
@@ -63,6 +65,16 @@ impl Call<'_> {
             if is_own {
                 self.user.authorize(Operation::Delete, Resource::Topic(&topic))?;
             }
+        }
+        let topic = topic_of(name);
+        let sources =
+            self.queues_where(|it| keys::DEAD_LETTERS.topic(&it.settings) == Some(topic.as_str()))?;
+        if found.kind() != Kind::Subscription
+            && sources.iter().any(|source| all.iter().all(|it| it.id != source.id))
+        {
+            return Err(Condition::NotAllowed.because(format!(
+                "'{name}' receives another entity's dead letters: change its ForwardDeadLetteredMessagesTo first"
+            )));
         }
         Ok(all)
     }
