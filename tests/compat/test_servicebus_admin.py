@@ -128,6 +128,14 @@ def test_target_of_dead_letters_is_deleted_only_after_its_source(admin):
     admin.delete_queue("failures")
 
 
+def test_subscription_created_at_first_use_detects_duplicates(admin, bus):
+    admin.create_topic("unique", requires_duplicate_detection=True)
+    with bus.get_subscription_receiver("unique", "s", max_wait_time=10) as receiver, bus.get_topic_sender("unique") as sender:
+        for it in "aab":
+            sender.send_messages(ServiceBusMessage(it, message_id=it))
+        assert [str(receiver.receive_messages()[0]) for _ in range(2)] == ["a", "b"]
+
+
 def test_namespace_is_shown_except_to_browsers(admin, cluster):
     assert admin.get_namespace_properties().name == "duramen"
     for headers, status in [({}, 403), ({"Sec-Fetch-Mode": "cors"}, 200)]:

@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duramen_broker::{Queues, Session};
+use duramen_metadata::Settings;
 use duramen_net::http1::{Handler, Request, RequestError};
 use http::{Response, StatusCode};
 use percent_encoding::percent_decode_str;
@@ -122,6 +123,12 @@ impl Call<'_> {
         }
         response
     }
+}
+
+/// Returns the settings that a new subscription inherits from its topic.
+pub(crate) fn inherited_settings(topic: &Settings) -> Result<Settings, Failure> {
+    let (key, window) = properties::Properties::of(properties::Kind::Topic, topic)?.window();
+    Ok(window.map(|it| (key.to_owned(), it)).into_iter().collect())
 }
 
 /// Reads a body both as a queue and as a rule.

@@ -9,7 +9,7 @@ use duramen_queue::keys::{self, Beginning, DeadLetters, Skip, Span};
 use super::{DEAD_LETTERS, NAME, SUBSCRIPTIONS, Use, topic_of};
 use crate::error::{Condition, Failure};
 use crate::node::Node;
-use crate::{routing, rules};
+use crate::{admin, routing, rules};
 
 /// Of a queue that was created at its first use: its first receiver decides whether it has sessions.
 const UNDECIDED: &str = "label.servicebus.undecided";
@@ -148,6 +148,9 @@ pub(crate) async fn at_first_use(
             topic(node, user, parent, [(NAME.to_owned(), path[..parent.len()].to_owned())].into())
                 .await?;
             settings.extend([keys::START.with(Beginning::Earliest), rules::default_label()]);
+            if let Some(found) = queues.known_topic(user, &topic_of(parent))? {
+                settings.extend(admin::inherited_settings(&found.settings)?);
+            }
         } else if queues
             .known_topic(user, &topic_of(name))?
             .is_some_and(|it| it.settings.contains_key(NAME))
