@@ -191,3 +191,10 @@ def test_operation_needs_exactly_its_permissions(root, login_with, name, operati
         login = login_with(frozenset(permissions.split()) - {missing})
         with login.connect() as client:
             assert is_denied(call, SimpleNamespace(client=client, admin=login.admin, name=name, entity=entity)) == bool(missing), f"without {missing}"
+
+
+def test_topic_is_listed_only_with_describe_configs(root, login_with, name):
+    root.admin.create_topic(name)
+    for permissions, is_listed in [("topic:describe", False), ("topic:describe topic:describe-configs", True)]:
+        topics = login_with(frozenset(permissions.split())).admin.list_topics()
+        assert (name in [it.name for it in topics]) == is_listed

@@ -109,6 +109,7 @@ impl Call<'_> {
                 counts.scheduled = 0;
             }
         } else {
+            self.user.authorize(Operation::DescribeConfigs, found.resource())?;
             for queue in self.subscriptions(&self.node.name_of(&found.path()))? {
                 counts.subscriptions += 1;
                 counts.scheduled = counts.scheduled.max(self.survey(&queue.name).await?.scheduled);

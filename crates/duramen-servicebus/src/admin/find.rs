@@ -127,6 +127,9 @@ impl Call<'_> {
             }
         };
         all.retain(|it| it.kind() == kind && self.user.allows(Operation::Describe, it.resource()));
+        if kind == Kind::Topic {
+            all.retain(|it| self.user.allows(Operation::DescribeConfigs, it.resource()));
+        }
         all.sort_by(|a, b| a.parts().0.cmp(b.parts().0));
         Ok(all)
     }
