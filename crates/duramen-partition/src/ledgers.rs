@@ -153,14 +153,16 @@ fn limit_trim(
     hold: Hold,
 ) -> Option<QueueTrim> {
     // Earlier copies are only copied again if that frees at least as much as it writes.
-    let hold_bytes = hold.bytes.saturating_add(needed.attachment_bytes.saturating_mul(2));
+    let copied_bytes = needed.attachment_bytes.saturating_mul(2);
     let (mut trim, mut bytes, mut carried_bytes) = (None, 0, 0);
     for segment in segments.iter().take_while(|segment| segment.last_index < target.index) {
         let index = segment.last_index.next();
         let (start_offset, start_entry) = (segment.end_offset, LedgerEntry::new(index.get()));
         let is_before = |entry: Option<LedgerEntry>| entry.is_some_and(|entry| entry < start_entry);
-        let is_needed =
-            is_before(needed.attachment) || needed.record.is_some_and(|first| first < start_offset);
+        let has_records = needed.record.is_some_and(|first| first < start_offset);
+        let is_needed = is_before(needed.attachment) || has_records;
+        let has_messages = has_records || start_entry > needed.states_until;
+        let hold_bytes = copied_bytes.saturating_add(if has_messages { hold.bytes } else { 0 });
         let may_carry = target.bytes.saturating_sub(bytes) > hold_bytes
             && carried_bytes < CARRIED_SEGMENT_BYTES;
         let is_open = is_before(needed.attachment)
@@ -251,5 +253,16 @@ mod tests {
         let hold = Hold { bytes: BYTES, may_copy: false };
         assert_eq!(trimmed_with(record(100), hold), 1);
         assert_eq!(trimmed_with(Needed { open_record: None, ..record(100) }, hold), 4);
+    }
+
+    #[test]
+    fn states_of_sessions_are_carried_despite_an_unlimited_hold() {
+        let states = Needed {
+            attachment: Some(LedgerEntry::new(5)),
+            attachment_bytes: 1,
+            states_until: LedgerEntry::new(15),
+            ..record(600)
+        };
+        assert_eq!(trimmed(states, u64::MAX), 1);
     }
 }

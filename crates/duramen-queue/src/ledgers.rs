@@ -32,6 +32,8 @@ pub struct Needed {
     pub attachment: Option<LedgerEntry>,
     /// Size of all such copies and texts.
     pub attachment_bytes: u64,
+    /// The attachments before this entry are only states of sessions, which no worker will ever end.
+    pub states_until: LedgerEntry,
     /// The first entry with unsent outputs. It cannot be carried forward.
     pub output: Option<LedgerEntry>,
 }
@@ -131,6 +133,17 @@ impl Ledgers {
         self.open_messages
     }
 
+    /// What a trim may have to copy, in messages. States count by their size.
+    #[must_use]
+    pub fn copied_messages(&self) -> usize {
+        let of = |it: &Arc<Ledger>| {
+            it.messages.len()
+                + usize::try_from(it.sessions.states.bytes).unwrap_or(usize::MAX)
+                    / limits::SESSION_STATE_BYTES_MAX
+        };
+        self.ledgers.values().map(of).sum()
+    }
+
     /// Whether there is no ledger and no unsent output.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -144,12 +157,19 @@ impl Ledgers {
         let first_open =
             |ledger: &Arc<Ledger>| Some(ledger.messages.starting_at(log_start).next()?.0);
         let attached = || ledgers().flat_map(|it| [&it.attachments, &it.sessions.states]);
+        let of_messages = ledgers().filter_map(|it| it.attachments.oldest_entry()).min();
+        let has_states = ledgers().any(|it| it.sessions.states.bytes > 0);
         let open_record = ledgers().filter_map(first_open).min();
         Needed {
             record: ledgers().map(|ledger| ledger.frontier).chain(open_record).min(),
             open_record,
             attachment: attached().filter_map(|it| it.oldest_entry()).min(),
             attachment_bytes: attached().map(|it| it.bytes).sum(),
+            states_until: if has_states {
+                of_messages.unwrap_or(LedgerEntry::new(u64::MAX))
+            } else {
+                LedgerEntry::ZERO
+            },
             output: self.outbox.oldest_entry(),
         }
     }

@@ -164,7 +164,7 @@ fn replicated_trim(local: &ServingNode, trim: &Trim) -> Option<(QueueTrim, Term)
 fn may_copy(local: &ServingNode, group: &RaftGroup) -> bool {
     local.host.may_lead_records(group)
         || (local.host.disk_room() != DiskRoom::Exhausted
-            && group.with_ledgers(Ledgers::open_messages) <= limits::FEW_OPEN_MESSAGES)
+            && group.with_ledgers(Ledgers::copied_messages) <= limits::FEW_OPEN_MESSAGES)
 }
 
 fn queues_of(local: &ServingNode, id: TopicPartition) -> Vec<(LedgerId, Arc<Queue>)> {
