@@ -173,11 +173,12 @@ impl Backup {
                 None => ledgers.export_outputs(&cursor, |id| names.get(&id).cloned(), &read),
             }
         };
-        let page = self.log.opening_reads.reserve().await.run("ledger-export", exporting).await?;
+        let page = self.log.opening_reads.reserve().await.run("ledger-export", exporting).await;
         // The page lacks the contents of entries that were trimmed or removed meanwhile.
-        (reader.group().replay_start() == first_index)
-            .then_some((page, start))
-            .ok_or(BrokerError::Overloaded)
+        if reader.group().replay_start() != first_index {
+            return Err(BrokerError::Overloaded);
+        }
+        Ok((page?, start))
     }
 }
 

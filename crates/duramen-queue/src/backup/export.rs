@@ -169,7 +169,7 @@ fn export_states(
     source: ExportSource<'_>,
 ) -> Result<ExportedPage, PageError> {
     let first = if rest.is_empty() { NonZeroU64::MIN } else { postcard::from_bytes(rest)? };
-    let mut read_bytes = 0;
+    let (mut read_bytes, mut opened, mut contents) = (0, None, EntryContents::default());
     for (key, session) in sessions.all.range(first..) {
         let Some((time, entry)) = session.state_at.zip(sessions.entry(*key)) else { continue };
         if page.len() >= PAGE_BYTES || read_bytes >= PAGE_READ_BYTES {
@@ -177,9 +177,11 @@ fn export_states(
                 postcard::to_allocvec(&(LedgerCursor { next: cursor.frontier, ..cursor }, key))?;
             return Ok(ExportedPage { page, cursor });
         }
-        let payload = source(entry)?.unwrap_or_default();
-        read_bytes += payload.len();
-        let contents = EntryContents::decode(&payload)?;
+        if opened.replace(entry) != Some(entry) {
+            let payload = source(entry)?.unwrap_or_default();
+            read_bytes += payload.len();
+            contents = EntryContents::decode(&payload)?;
+        }
         let Some(Attachment::State(state)) =
             contents.attachments.get(&(cursor.ledger, slot(*key), AttachmentKind::State))
         else {
