@@ -290,6 +290,12 @@ impl Queues {
             local.metadata().state().require(FeatureLevel::TWELVE)?;
         }
         if policy.has_sessions {
+            if before.topics.keys().any(|id| !queue.topics.contains_key(id)) {
+                return Err(BrokerError::invalid(
+                    "topics",
+                    "cannot be removed from a queue with sessions",
+                ));
+            }
             super::sessions::check_partitions(&local.metadata().state(), queue)?;
         }
         let sets_push = edit.set.contains_key(label::PUSH_ENDPOINT);
