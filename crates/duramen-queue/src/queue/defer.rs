@@ -86,7 +86,11 @@ impl Queue {
         let (mut found, mut bytes) = (Vec::new(), 0);
         for offset in offsets {
             let message = self.message(offset).filter(|it| {
-                it.state == State::Deferred && (session.is_none() || it.key == session)
+                match session {
+                    // Only the holder can have leased it, and may not have got the reply.
+                    Some(_) => it.key == session && self.ledger.deferred.get(offset).is_some(),
+                    None => it.state == State::Deferred,
+                }
             });
             let message = message.ok_or(QueueError::NotDeferred(offset))?;
             let mut record = self

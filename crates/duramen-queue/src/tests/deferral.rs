@@ -103,3 +103,14 @@ fn strict_queue_delivers_no_message_alone() {
     }
     assert_eq!(queue.summary().dead, 2);
 }
+
+#[test]
+fn holder_of_a_session_can_repeat_a_recall() {
+    let mut queue = Harness::new("sessions=on", &["key=a"]);
+    let lock = queue.lock(None, 1).unwrap();
+    queue.take_in(&lock, 1, &[]);
+    queue.settle(&[0], DEFER);
+    for _ in 0..2 {
+        assert_eq!(queue.take_by(Call::Recall(vec![at(0)], Some(lock.clone()))), [0]);
+    }
+}
