@@ -187,7 +187,12 @@ impl Reader<'_> {
             return Err(misplaced("the link"));
         }
         self.tasks.retain(|task| !task.is_finished());
-        if self.tasks.len().max(self.links.len()) >= limits::LINKS_MAX.into() {
+        let most = if lock(&self.client.logins).is_empty() {
+            limits::LINKS_BEFORE_LOGIN
+        } else {
+            limits::LINKS_MAX.into()
+        };
+        if self.tasks.len().max(self.links.len()) >= most {
             return Err(Condition::Limit.because("the connection has too many links"));
         }
         let (inlet, task) = Inlet::attach(channel, attach)?;

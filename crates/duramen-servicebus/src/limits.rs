@@ -35,6 +35,9 @@ pub(crate) const HOPS_MAX: usize = 4;
 /// Links of a connection, and also its channels and its tokens. Azure allows about as many.
 pub(crate) const LINKS_MAX: u16 = 5_000;
 
+/// Links before a login, which needs two.
+pub(crate) const LINKS_BEFORE_LOGIN: usize = 16;
+
 /// Memory of a link without its messages.
 pub(crate) const LINK_BYTES: usize = 4 << 10;
 
