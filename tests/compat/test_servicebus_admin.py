@@ -164,3 +164,12 @@ def test_dev_creates_the_entities_of_the_emulators_file(tmp_path, capfd):
             assert [it.filter.properties for it in admin.list_rules("t", "s")] == [{"k": "<v>"}]
     finally:
         started.stop()
+
+
+def test_copies_of_rules_are_no_duplicates_of_each_other(admin, bus):
+    admin.create_topic("copied", requires_duplicate_detection=True)
+    admin.create_subscription("copied", "all")
+    admin.create_rule("copied", "all", "marked", action=SqlRuleAction("SET seen = 1"))
+    with bus.get_topic_sender("copied") as sender, bus.get_subscription_receiver("copied", "all") as receiver:
+        sender.send_messages([ServiceBusMessage("a", message_id="once") for _ in range(2)])
+        assert [it.message_id for it in receiver.peek_messages(9)] == ["once", "once"]

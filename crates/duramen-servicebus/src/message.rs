@@ -80,6 +80,8 @@ pub(crate) struct Message {
     pub(crate) properties: Properties,
     pub(crate) application: OrderedMap<String, Value>,
     pub(crate) body: Body,
+    /// The rules that have made this copy. The duplicate window tells copies apart by them.
+    pub(crate) copy_of: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

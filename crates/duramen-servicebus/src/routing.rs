@@ -18,6 +18,7 @@ use duramen_queue::limits::SESSION_NAME_BYTES_MAX;
 pub(crate) use self::routed::Routed;
 use crate::entity::{FORWARD, SUBSCRIPTIONS, TOPIC_TTL, Use, check_status, create, topic_of};
 use crate::error::{Condition, Failure, persist};
+use crate::format::as_text;
 use crate::limits;
 use crate::message::{Message, Payload};
 use crate::node::Node;
@@ -201,7 +202,13 @@ impl<'a> Router<'a> {
         }
         let (before, mut recipients) = (routed.len(), Vec::new());
         for (queue, rules) in &target.subscriptions {
-            let matches = rules.apply(message, &self.node.env);
+            let mut matches = rules.apply(message, &self.node.env);
+            for copy in &mut matches.changed {
+                copy.copy_of.extend([
+                    "/",
+                    copy.application.get("RuleName").and_then(as_text).unwrap_or_default(),
+                ]);
+            }
             if !matches.is_unchanged && matches.changed.is_empty() {
                 continue;
             }

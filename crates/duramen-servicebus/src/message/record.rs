@@ -108,8 +108,13 @@ impl Message {
         let due =
             self.annotation(SCHEDULED).and_then(as_integer).filter(|due| *due > now.as_millis());
         rest.properties.absolute_expiry_time = None;
+        let mut id = take_id(&mut rest.properties.message_id);
+        if let Some(id) = id.as_mut().filter(|_| !self.copy_of.is_empty()) {
+            id.push_str(&self.copy_of);
+            rest.properties.message_id = self.properties.message_id.clone();
+        }
         let texts = [
-            (MESSAGE_ID, take_id(&mut rest.properties.message_id)),
+            (MESSAGE_ID, id),
             (CORRELATION_ID, take_id(&mut rest.properties.correlation_id)),
             (CONTENT_TYPE, rest.properties.content_type.take().map(|it| it.0)),
             (TTL, self.ttl_ms().into_iter().chain(ttl_ms_max).min().map(|it| it.to_string())),
