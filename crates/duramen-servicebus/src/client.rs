@@ -26,6 +26,9 @@ pub(crate) struct Client {
     pub(crate) frame_bytes: usize,
     /// The memory of what the client sends.
     pub(crate) requests: Account,
+    /// The memory of its open transactions. The reader must not wait for that, because only a later
+    /// frame frees it.
+    pub(crate) enlisted: Account,
     /// The memory of what it receives.
     pub(crate) responses: Account,
     pub(crate) logins: Mutex<Logins>,
@@ -54,6 +57,7 @@ impl Client {
         let memory = node.broker.client_memory();
         Self {
             requests: Account::open(memory),
+            enlisted: Account::open(memory),
             responses: Account::open(memory),
             node,
             remote,

@@ -118,7 +118,12 @@ async fn manage(
     user.requests().admit(1).await?;
     let call = Call { client, user, path, body: decode(&request.body.value()?)? };
     match property(request, "operation").trim_start_matches("com.microsoft:") {
-        "update-disposition" => call.update_disposition(transaction).await,
+        "update-disposition" => {
+            call.update_disposition(transaction).await?;
+            transaction
+                .map_or(Ok(()), |id| lock(&client.transactions).count_requests(id, -1))
+                .and(DONE)
+        }
         _ if transaction.is_some() => Err(transaction::unsupported()),
         "renew-lock" => call.renew_locks().await,
         "renew-session-lock" => call.renew_session().await,

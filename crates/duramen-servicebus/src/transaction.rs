@@ -29,6 +29,8 @@ pub(crate) struct Transactions(BTreeMap<Vec<u8>, (Instant, Result<Work, Failure>
 struct Work {
     settlement: Option<(String, Receipt, Verdict)>,
     sends: Vec<(String, Payload)>,
+    /// The requests that have arrived, but have not succeeded.
+    requests: i64,
 }
 
 pub(crate) fn unsupported() -> Failure {
@@ -80,6 +82,13 @@ impl Transactions {
         })
     }
 
+    pub(crate) fn count_requests(&mut self, id: &[u8], change: i64) -> Result<(), Failure> {
+        self.change(id, |work| {
+            work.requests += change;
+            Ok(())
+        })
+    }
+
     /// Makes the commit fail, because a part of the work is missing.
     pub(crate) fn fail(&mut self, id: &[u8], failure: &Failure) {
         drop(self.change(id, |_| Err(failure.clone())));
@@ -126,7 +135,13 @@ fn declare(client: &Client, request: &Declare) -> Result<DeliveryState, Failure>
     Ok(DeliveryState::Declared(Declared { txn_id: id.into() }))
 }
 
-async fn commit(client: &Client, Work { settlement, sends }: Work) -> Result<(), Failure> {
+async fn commit(
+    client: &Client,
+    Work { settlement, sends, requests }: Work,
+) -> Result<(), Failure> {
+    if requests != 0 {
+        return Err(Condition::NotAllowed.because("a request of the transaction has not succeeded"));
+    }
     let mut routed = Routed::default();
     for (path, payload) in &sends {
         Router::new(&client.node, path).route(&client.session(path)?, payload, &mut routed).await?;

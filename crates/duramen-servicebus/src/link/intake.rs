@@ -118,13 +118,25 @@ impl Assembly {
             Condition::TooLarge
                 .because(format!("a message or a batch may have {MESSAGE_BYTES_MAX} bytes"))
         });
-        let mut payload =
-            bytes.map(|bytes| Payload { format, bytes: charged(Bytes::from(bytes), charge) });
+        let client = self.link.client();
+        let mut payload = bytes.and_then(|bytes| {
+            let size = charge.bytes();
+            let mut charge = if transaction.is_some() { client.enlisted.empty() } else { charge };
+            if !charge.resize(size) {
+                return Err(Condition::Limit
+                    .because("the open transactions of the connection need too much memory"));
+            }
+            Ok(Payload { format, bytes: charged(Bytes::from(bytes), charge) })
+        });
         // The commit may be the next frame, so this cannot wait for the link's task.
-        if let Some(id) = transaction.as_ref().filter(|_| self.has_messages) {
-            payload = lock(&self.link.client().transactions)
-                .send(id, &self.link.path, payload.clone())
-                .and(payload);
+        if let Some(id) = &transaction {
+            let mut open = lock(&client.transactions);
+            let enlisted = if self.has_messages {
+                open.send(id, &self.link.path, payload.clone())
+            } else {
+                open.count_requests(id, 1)
+            };
+            payload = enlisted.and(payload);
         }
         Incoming { id, transaction, payload }
     }
