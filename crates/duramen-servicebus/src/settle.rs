@@ -155,7 +155,11 @@ async fn store(
             .iter_mut()
             .filter(|((queue, _), it)| queue == entity.name() && !it.open.is_empty())
         {
-            for (receipt, _) in outcomes.iter().filter(|(_, it)| !matches!(it, Outcome::Extend(_)))
+            // After an error, the client may repeat its outcome.
+            for ((receipt, _), _) in outcomes
+                .iter()
+                .zip(&results)
+                .filter(|((_, it), result)| result.is_ok() || *it == Outcome::Release)
             {
                 held.open.remove(&receipt.delivery);
             }

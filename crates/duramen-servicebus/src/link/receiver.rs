@@ -71,7 +71,7 @@ pub(super) struct Disposed {
 pub(super) async fn serve(
     link: Arc<Link>,
     wishes: Result<Wishes, Failure>,
-    disposed: mpsc::Receiver<Disposed>,
+    mut disposed: mpsc::Receiver<Disposed>,
 ) -> Result<(), Failure> {
     let (client, wishes) = (link.client(), wishes?);
     let user = client.session(&link.path)?;
@@ -100,9 +100,12 @@ pub(super) async fn serve(
     let receiver = Receiver { link: &link, entity, held, worker, deletes: wishes.deletes };
     let ended = futures::future::try_join(
         Box::pin(receiver.deliver()),
-        Box::pin(receiver.settle(disposed)),
+        Box::pin(receiver.settle(&mut disposed)),
     )
     .await;
+    // After an error, outcomes may still wait.
+    disposed.close();
+    drop(Box::pin(receiver.settle(&mut disposed)).await);
     receiver.clean_up(&user).await;
     ended.map(drop)
 }
@@ -255,7 +258,7 @@ impl Receiver<'_> {
     }
 
     /// Returns when the client has left, and all its outcomes are stored.
-    async fn settle(&self, mut disposed: mpsc::Receiver<Disposed>) -> Result<(), Failure> {
+    async fn settle(&self, disposed: &mut mpsc::Receiver<Disposed>) -> Result<(), Failure> {
         let (client, mut batch) = (self.link.client(), Vec::new());
         while disposed.recv_many(&mut batch, limits::CALL_MESSAGES).await > 0 {
             let user = client.session(&self.link.path)?;
