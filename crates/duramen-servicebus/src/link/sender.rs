@@ -31,7 +31,15 @@ async fn step(
     transfers: &mut impl Iterator<Item = Incoming>,
 ) -> Result<(), Failure> {
     let client = intake.link.client();
-    let session = client.session(&intake.link.path)?;
+    // Python's client learns the cause only from a rejection.
+    let session = client.session(&intake.link.path).inspect_err(|failure| {
+        intake.settle(
+            &transfers
+                .by_ref()
+                .filter_map(|it| Some((it.id?, failure.rejected())))
+                .collect::<Vec<_>>(),
+        );
+    })?;
     session.requests().pay(1).await;
     session.writes().wait_for_short_debt().await;
     router.refresh();

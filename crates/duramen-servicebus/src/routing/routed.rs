@@ -28,7 +28,13 @@ impl Routed {
     }
 
     pub(super) fn push(&mut self, topic: &Arc<Topic>, record: PlainRecord) -> Result<(), Failure> {
-        self.bytes += record.memory_bytes();
+        // The broker would reject the records of other transfers with this one.
+        let (bytes, most) = (record.memory_bytes(), topic.config().max_message_bytes as usize);
+        if bytes > most {
+            return Err(Condition::TooLarge
+                .because(format!("the message exceeds max.message.bytes = {most}")));
+        }
+        self.bytes += bytes;
         self.records.push((Arc::clone(topic), record));
         self.check_size()
     }
