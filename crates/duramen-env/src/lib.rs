@@ -16,6 +16,7 @@ pub mod planted;
 mod random;
 mod resolver;
 mod rope;
+pub mod store;
 mod tasks;
 pub mod witness;
 
