@@ -218,6 +218,7 @@ pub(crate) fn options(node: u64, disk_reserve_bytes: u64) -> StartOptions {
             assignor: &UniformSticky,
         },
         compaction_bytes_per_second: duramen_broker::limits::COMPACTION_BYTES_PER_SECOND,
+        tier: None,
     }
 }
 

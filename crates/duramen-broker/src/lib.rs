@@ -80,7 +80,7 @@ pub use log::produce::{ProducePayload, ProduceRequest, Queued};
 pub use log::publish::{OnBlocked, Published};
 pub use log::record::PlainRecords;
 pub use log::traffic::Traffic;
-pub use options::{GroupOptions, StartOptions};
+pub use options::{GroupOptions, StartOptions, TierOptions};
 pub use queues::own_topic::OwnedQueue;
 pub use queues::{
     DeadLetterReport, Explained, HeldSession, JobRequest, MessageId, OutputTopic, PeekPage,

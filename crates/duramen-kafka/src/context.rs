@@ -113,6 +113,7 @@ impl Context {
                 assignor: &duramen_group::UniformSticky,
             },
             compaction_bytes_per_second: 0,
+            tier: None,
         };
         let broker = Broker::open(&env, options).unwrap();
         let account = Account::open(broker.client_memory());

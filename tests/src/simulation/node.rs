@@ -149,6 +149,7 @@ impl Node {
                 assignor: &UniformSticky,
             },
             compaction_bytes_per_second: duramen_broker::limits::COMPACTION_BYTES_PER_SECOND,
+            tier: None,
         }
     }
 }

@@ -79,6 +79,7 @@ pub(super) async fn open(env: &Env, dir: &Path) -> Outcome<(Arc<Broker>, Arc<dyn
             assignor: &duramen_group::UniformSticky,
         },
         compaction_bytes_per_second: 0,
+        tier: None,
     };
     let broker = Broker::open(env, options)?;
     let (serving, served) = (env.clone(), Arc::clone(&broker));

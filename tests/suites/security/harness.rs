@@ -168,6 +168,7 @@ async fn serve(
             assignor: &duramen_group::UniformSticky,
         },
         compaction_bytes_per_second: 0,
+        tier: None,
     };
     let broker = Broker::open(env, options).unwrap();
     let (own, node) = (env.clone(), Arc::clone(&broker));

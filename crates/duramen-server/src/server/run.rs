@@ -295,6 +295,7 @@ async fn open(
             assignor: config.group_assignor,
         },
         compaction_bytes_per_second: config.compaction_bytes_per_second,
+        tier: None,
     };
     let opening = env.clone();
     let opened = env.tasks.blocking("broker-open", move || Broker::open(&opening, options)).await;
