@@ -58,8 +58,10 @@ impl FeatureLevel {
     pub const ELEVEN: Self = Self(11);
     /// The level that adds sessions, deferred messages and Service Bus.
     pub const TWELVE: Self = Self(12);
+    /// The level that adds tiered storage.
+    pub const THIRTEEN: Self = Self(13);
     /// The newest level that this version supports.
-    pub const NEWEST: Self = Self::TWELVE;
+    pub const NEWEST: Self = Self::THIRTEEN;
 
     /// Creates a level from another node or a file. It may be higher than [`Self::NEWEST`].
     #[must_use]
