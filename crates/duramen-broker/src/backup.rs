@@ -23,6 +23,7 @@ use crate::error::BrokerError;
 use crate::limits;
 use crate::log::Log;
 use crate::log::fetch::{PartitionName, Reader};
+use crate::topics::Topics;
 use crate::users::Users;
 
 pub use self::security::SecurityPage;
@@ -59,13 +60,19 @@ pub struct Backup {
     gate: Arc<Gate>,
     log: Arc<Log>,
     users: Arc<Users>,
+    topics: Arc<Topics>,
     restore_steps: Semaphore,
 }
 
 impl Backup {
-    pub(crate) const fn new(gate: Arc<Gate>, log: Arc<Log>, users: Arc<Users>) -> Self {
+    pub(crate) const fn new(
+        gate: Arc<Gate>,
+        log: Arc<Log>,
+        users: Arc<Users>,
+        topics: Arc<Topics>,
+    ) -> Self {
         let restore_steps = Semaphore::const_new(limits::RESTORE_STEPS_IN_PARALLEL);
-        Self { gate, log, users, restore_steps }
+        Self { gate, log, users, topics, restore_steps }
     }
 
     /// Returns topics whose names follow `after`. The first page includes all changes that were

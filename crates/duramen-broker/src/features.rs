@@ -38,14 +38,14 @@ impl Features {
     pub(crate) fn new(gate: &Arc<Gate>, options: &StartOptions) -> Self {
         let gate = || Arc::clone(gate);
         let log = Arc::new(Log::new(gate()));
-        let topics = Arc::new(Topics::new(gate()));
+        let topics = Arc::new(Topics::new(gate(), options.tier.is_some()));
         let users = Arc::new(Users::new(gate()));
         let groups = Arc::new(Groups::new(gate(), options.groups));
         let queues = Queues::new(gate(), Arc::clone(&log), Arc::clone(&topics));
         Self {
             transactions: Transactions::new(gate(), Arc::clone(&log), Arc::clone(&groups)),
             schemas: Schemas::new(gate(), Arc::clone(&log)),
-            backup: Backup::new(gate(), Arc::clone(&log), Arc::clone(&users)),
+            backup: Backup::new(gate(), Arc::clone(&log), Arc::clone(&users), Arc::clone(&topics)),
             retention: Retention::new(queues.clone(), options.compaction_bytes_per_second),
             admin: Admin::new(gate(), Arc::clone(&log)),
             housekeeping: Housekeeping::new(gate()),

@@ -9,8 +9,9 @@ use std::sync::Arc;
 
 use duramen_boxed::boxed;
 use duramen_metadata::{
-    Command, ConfigKey, InertKey, Outcome, PartitionsRequest, Topic, TopicEdit, TopicRequest,
-    plan_add_partitions, plan_alter_topic, plan_create_topic, plan_delete_topic,
+    Command, ConfigError, ConfigKey, InertKey, Outcome, PartitionsRequest, PlanError, Settings,
+    TierConfig, Topic, TopicEdit, TopicRequest, plan_add_partitions, plan_alter_topic,
+    plan_create_topic, plan_delete_topic,
 };
 use duramen_node::{is_caught_up, wait_formed};
 use duramen_queue::keys::SESSIONS;
@@ -39,7 +40,7 @@ pub struct TopicDescription {
     /// The values of all supported keys; empty if the caller may not see the settings.
     pub config: Vec<ConfigValue>,
     /// Its labels, with their full keys.
-    pub labels: duramen_metadata::Settings,
+    pub labels: Settings,
     /// The explicit settings that have no effect.
     pub inert_settings: BTreeMap<String, String>,
 }
@@ -80,11 +81,20 @@ pub struct ConfigValue {
 #[derive(Debug)]
 pub struct Topics {
     gate: Arc<Gate>,
+    has_tier: bool,
 }
 
 impl Topics {
-    pub(crate) const fn new(gate: Arc<Gate>) -> Self {
-        Self { gate }
+    pub(crate) const fn new(gate: Arc<Gate>, has_tier: bool) -> Self {
+        Self { gate, has_tier }
+    }
+
+    /// Rejects settings that switch the tier on if this node has no object store.
+    pub(crate) fn check_tier(&self, settings: &Settings) -> Result<(), PlanError> {
+        if TierConfig::is_enabled(settings) && !self.has_tier {
+            return Err(ConfigError::NoTier.into());
+        }
+        Ok(())
     }
 
     /// Creates a topic. Then waits for a limited time until its partitions are formed.
@@ -128,6 +138,7 @@ impl Topics {
     ) -> Result<(TopicDescription, MetadataIndex), BrokerError> {
         let name = request.name.clone();
         let local = self.gate.admit(session, Operation::Create, Resource::Topic(&name))?;
+        self.check_tier(&request.settings)?;
         let command = {
             let state = local.metadata().state();
             request.avoid = local.nodes_down(&state);
@@ -168,6 +179,7 @@ impl Topics {
             self.gate.admit(session, Operation::AlterConfigs, Resource::Topic(name))?;
             crate::labels::authorize_topic_labels(local, session, name, &edit.set)?;
         }
+        self.check_tier(&edit.set)?;
         let command = plan_alter_topic(&local.metadata().state(), edit)?;
         let mut index = local.metadata().applied();
         if !validate_only {

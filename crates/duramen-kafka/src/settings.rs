@@ -48,6 +48,11 @@ pub(crate) fn of_topic(topic: &TopicDescription) -> Vec<Setting> {
                 Some(ConfigKey::MinCleanableDirtyRatio) => Kind::Double,
                 Some(ConfigKey::CompressionType | ConfigKey::MessageTimestampType) => Kind::String,
                 Some(ConfigKey::MaxMessageBytes | ConfigKey::SegmentBytes) => Kind::Int,
+                Some(
+                    ConfigKey::RemoteLogCopyDisable
+                    | ConfigKey::RemoteLogDeleteOnDisable
+                    | ConfigKey::RemoteStorageEnable,
+                ) => Kind::Boolean,
                 _ => Kind::Long,
             },
             documentation: config.documentation,

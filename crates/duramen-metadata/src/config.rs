@@ -5,6 +5,7 @@
 
 mod compaction;
 mod inert;
+mod tier;
 mod timestamps;
 mod value;
 
@@ -15,6 +16,8 @@ use crate::error::ConfigError;
 pub use compaction::CompactionConfig;
 use compaction::{canonical_policy, canonical_ratio, has_policy};
 pub use inert::{INERT_KEYS, InertKey, InertValues};
+pub use tier::TierConfig;
+use tier::{AS_TOTAL, canonical_flag};
 pub use timestamps::TimestampConfig;
 use timestamps::{CREATE_TIME, LOG_APPEND_TIME};
 use value::parse_millis;
@@ -49,6 +52,10 @@ pub enum ConfigKey {
     CompressionType,
     /// `delete.retention.ms`
     DeleteRetentionMs,
+    /// `local.retention.bytes`
+    LocalRetentionBytes,
+    /// `local.retention.ms`
+    LocalRetentionMs,
     /// `max.compaction.lag.ms`
     MaxCompactionLagMs,
     /// `max.message.bytes`
@@ -63,6 +70,12 @@ pub enum ConfigKey {
     MinCleanableDirtyRatio,
     /// `min.compaction.lag.ms`
     MinCompactionLagMs,
+    /// `remote.log.copy.disable`
+    RemoteLogCopyDisable,
+    /// `remote.log.delete.on.disable`
+    RemoteLogDeleteOnDisable,
+    /// `remote.storage.enable`
+    RemoteStorageEnable,
     /// `retention.bytes`
     RetentionBytes,
     /// `retention.hold.bytes`
@@ -77,10 +90,12 @@ pub enum ConfigKey {
 
 impl ConfigKey {
     /// All keys, sorted by name.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 20] = [
         Self::CleanupPolicy,
         Self::CompressionType,
         Self::DeleteRetentionMs,
+        Self::LocalRetentionBytes,
+        Self::LocalRetentionMs,
         Self::MaxCompactionLagMs,
         Self::MaxMessageBytes,
         Self::MessageTimestampAfterMaxMs,
@@ -88,6 +103,9 @@ impl ConfigKey {
         Self::MessageTimestampType,
         Self::MinCleanableDirtyRatio,
         Self::MinCompactionLagMs,
+        Self::RemoteLogCopyDisable,
+        Self::RemoteLogDeleteOnDisable,
+        Self::RemoteStorageEnable,
         Self::RetentionBytes,
         Self::RetentionHoldBytes,
         Self::RetentionMs,
@@ -102,6 +120,8 @@ impl ConfigKey {
             Self::CleanupPolicy => "cleanup.policy",
             Self::CompressionType => "compression.type",
             Self::DeleteRetentionMs => "delete.retention.ms",
+            Self::LocalRetentionBytes => "local.retention.bytes",
+            Self::LocalRetentionMs => "local.retention.ms",
             Self::MaxCompactionLagMs => "max.compaction.lag.ms",
             Self::MaxMessageBytes => "max.message.bytes",
             Self::MessageTimestampAfterMaxMs => "message.timestamp.after.max.ms",
@@ -109,6 +129,9 @@ impl ConfigKey {
             Self::MessageTimestampType => "message.timestamp.type",
             Self::MinCleanableDirtyRatio => "min.cleanable.dirty.ratio",
             Self::MinCompactionLagMs => "min.compaction.lag.ms",
+            Self::RemoteLogCopyDisable => "remote.log.copy.disable",
+            Self::RemoteLogDeleteOnDisable => "remote.log.delete.on.disable",
+            Self::RemoteStorageEnable => "remote.storage.enable",
             Self::RetentionBytes => "retention.bytes",
             Self::RetentionHoldBytes => "retention.hold.bytes",
             Self::RetentionMs => "retention.ms",
@@ -163,6 +186,19 @@ impl ConfigKey {
                 "How long records are retained, in milliseconds. A segment is deleted when its \
                  newest record is older. -1 means forever."
             }
+            Self::LocalRetentionBytes => {
+                "How many bytes each partition of a tiered topic keeps on disk. -2 means as \
+                 retention.bytes, and -1 no limit."
+            }
+            Self::LocalRetentionMs => {
+                "How long a tiered topic keeps records on disk, in milliseconds. -2 means as \
+                 retention.ms, and -1 forever."
+            }
+            Self::RemoteLogCopyDisable => "Pauses the uploads of a tiered topic.",
+            Self::RemoteLogDeleteOnDisable => {
+                "Allows switching the tier off, which deletes records."
+            }
+            Self::RemoteStorageEnable => "Uploads the records to the cluster's object store.",
             Self::SegmentBytes => "The maximum size of a segment in bytes.",
             Self::SegmentMs => {
                 "The maximum age of a segment in milliseconds. After that, a new segment is \
@@ -176,6 +212,10 @@ impl ConfigKey {
     pub const fn default_value(self) -> &'static str {
         match self {
             Self::CleanupPolicy => "delete",
+            Self::LocalRetentionBytes | Self::LocalRetentionMs => AS_TOTAL,
+            Self::RemoteLogCopyDisable
+            | Self::RemoteLogDeleteOnDisable
+            | Self::RemoteStorageEnable => "false",
             Self::DeleteRetentionMs => "86400000",
             Self::MessageTimestampAfterMaxMs
             | Self::MessageTimestampBeforeMaxMs
@@ -213,6 +253,11 @@ impl ConfigKey {
             Self::MessageTimestampType => "CreateTime or LogAppendTime",
             Self::CleanupPolicy => "delete, compact or compact,delete",
             Self::MinCleanableDirtyRatio => "a number from 0 to 1",
+            Self::LocalRetentionBytes => "bytes such as 10GiB, unlimited (-1), or -2 for the total",
+            Self::LocalRetentionMs => "a duration such as 7d, unlimited (-1), or -2 for the total",
+            Self::RemoteLogCopyDisable
+            | Self::RemoteLogDeleteOnDisable
+            | Self::RemoteStorageEnable => "true or false",
         }
     }
 
@@ -263,7 +308,20 @@ impl ConfigKey {
             {
                 Some(LARGEST)
             }
-            Self::RetentionBytes | Self::RetentionHoldBytes | Self::RetentionMs
+            Self::RemoteLogCopyDisable
+            | Self::RemoteLogDeleteOnDisable
+            | Self::RemoteStorageEnable => {
+                return canonical_flag(value).ok_or_else(|| self.bad(value));
+            }
+            // Earlier versions stored any integer.
+            Self::LocalRetentionBytes | Self::LocalRetentionMs if integer.is_some() => {
+                return Ok(integer.unwrap_or_default().to_string());
+            }
+            Self::LocalRetentionBytes
+            | Self::LocalRetentionMs
+            | Self::RetentionBytes
+            | Self::RetentionHoldBytes
+            | Self::RetentionMs
                 if integer == Some(-1) || value.eq_ignore_ascii_case("unlimited") =>
             {
                 return Ok(UNLIMITED.into());
@@ -278,10 +336,12 @@ impl ConfigKey {
             | Self::MaxCompactionLagMs
             | Self::MessageTimestampAfterMaxMs
             | Self::MessageTimestampBeforeMaxMs
+            | Self::LocalRetentionMs
             | Self::MinCompactionLagMs => parse_millis(value),
             Self::MaxMessageBytes
             | Self::RetentionBytes
             | Self::RetentionHoldBytes
+            | Self::LocalRetentionBytes
             | Self::SegmentBytes => duramen_types::parse_size(value).ok(),
         };
         let range = match self {

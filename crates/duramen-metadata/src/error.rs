@@ -146,6 +146,24 @@ pub enum ConfigError {
     /// The labels exceed [`label::BYTES_MAX`](duramen_types::label::BYTES_MAX).
     #[error("a topic may have {} bytes of labels", duramen_types::label::BYTES_MAX)]
     LabelsTooLarge,
+    /// The node has no object store.
+    #[error("remote.storage.enable needs an object store: start every node with --tier URL")]
+    NoTier,
+    /// Objects are never compacted.
+    #[error("a topic cannot have both remote.storage.enable=true and cleanup.policy=compact")]
+    TieredAndCompacted,
+    /// The local retention exceeds the total retention.
+    #[error("local.{total} is larger than {total}, which covers both tiers")]
+    LocalAboveTotal {
+        /// The key of the total retention.
+        total: ConfigKey,
+    },
+    /// The tier would be switched off without the consent to delete its records.
+    #[error(
+        "switching remote.storage.enable off deletes the records in the object store: also set \
+         remote.log.delete.on.disable=true, or pause uploads with remote.log.copy.disable=true"
+    )]
+    TierInUse,
     /// Records would have to be compacted before they may be.
     #[error("min.compaction.lag.ms {lag_ms_min} is larger than max.compaction.lag.ms {lag_ms_max}")]
     CompactionLags {

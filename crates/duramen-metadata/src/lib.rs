@@ -41,8 +41,8 @@ pub use command::{
     ReplacementStep, TopicChange,
 };
 pub use config::{
-    CompactionConfig, ConfigKey, INERT_KEYS, InertKey, InertValues, Settings, TimestampConfig,
-    TopicConfig,
+    CompactionConfig, ConfigKey, INERT_KEYS, InertKey, InertValues, Settings, TierConfig,
+    TimestampConfig, TopicConfig,
 };
 pub use error::{ConfigError, DecodeError, PlanError};
 pub use finalize::{FinalizeError, plan_finalize};

@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use duramen_types::{FeatureLevel, NodeId, PartitionId, ReplicaId, Timestamp, TopicId, label};
 
 use crate::command::{Command, NewPartitions, NewTopic, TopicChange};
-use crate::config::{CompactionConfig, ConfigKey, InertKey, Settings, needs_level_eight};
+use crate::config::{
+    CompactionConfig, ConfigKey, InertKey, Settings, TierConfig, needs_level_eight,
+};
 use crate::error::{ConfigError, PlanError};
 use crate::limits::{
     GROUP_SHARDS, GROUPS_TOPIC, NAME_BYTES_MAX, PARTITIONS_MAX, REPLICATION_FACTOR_DEFAULT,
@@ -279,6 +281,9 @@ pub fn plan_alter_topic(state: &State, edit: &TopicEdit) -> Result<Command, Plan
         after.remove(key);
     }
     after.extend(set.clone());
+    if TierConfig::lacks_consent(&topic.settings, &after) {
+        return Err(ConfigError::TierInUse.into());
+    }
     check_settings(state, &after)?;
     let (name, topic, unset) = (name.clone(), topic.id, unset.clone());
     Ok(Command::AlterTopic(TopicChange { name, topic, set, unset, replication_factor }))
@@ -380,6 +385,10 @@ fn check_settings(state: &State, settings: &Settings) -> Result<(), PlanError> {
         0 => {}
         1..=label::BYTES_MAX => state.require(FeatureLevel::SIX)?,
         _ => return Err(ConfigError::LabelsTooLarge.into()),
+    }
+    if let Some(tier) = TierConfig::of(settings) {
+        state.require(FeatureLevel::THIRTEEN)?;
+        tier.check(settings)?;
     }
     if let Some(compaction) = CompactionConfig::of(settings) {
         // An earlier version would apply retention, and delete the last values of keys.
@@ -533,6 +542,65 @@ mod tests {
         request.settings.insert("retention.m".into(), "1d".into());
         let error = create(&cluster(1), &request).unwrap_err();
         assert!(error.to_string().ends_with("did you mean retention.ms?"), "{error}");
+    }
+
+    const TIERED: (&str, &str) = ("remote.storage.enable", " TRUE ");
+
+    fn settings_of(pairs: &[(&str, &str)]) -> Settings {
+        pairs.iter().map(|&(key, value)| (key.into(), value.into())).collect()
+    }
+
+    fn tier_at(
+        level: FeatureLevel,
+        pairs: &[(&str, &str)],
+    ) -> Result<Option<TierConfig>, PlanError> {
+        let request = TopicRequest { settings: settings_of(pairs), ..named("a") };
+        Ok(TierConfig::of(&create(&cluster_at(level, 1), &request)?.settings))
+    }
+
+    #[test]
+    fn local_retention_has_units_and_defaults_to_the_total() {
+        let pairs =
+            [TIERED, ("local.retention.bytes", "1KiB"), ("remote.log.copy.disable", "true")];
+        let tier = tier_at(FeatureLevel::THIRTEEN, &pairs).unwrap().unwrap();
+        assert_eq!(tier.local_retention_ms, Some(604_800_000));
+        assert_eq!((tier.local_retention_bytes, tier.is_paused), (Some(1024), true));
+        let early = tier_at(FeatureLevel::TWELVE, &pairs);
+        assert!(matches!(early, Err(PlanError::LevelTooLow { .. })));
+    }
+
+    #[test]
+    fn only_a_tiered_topic_rejects_compaction_and_local_retention_above_the_total() {
+        for [one, other] in [
+            [("cleanup.policy", "compact,delete"), ("local.retention.ms", "-5")],
+            [("retention.ms", "1h"), ("local.retention.ms", "2h")],
+            [("retention.bytes", "1"), ("local.retention.bytes", "unlimited")],
+        ] {
+            assert_eq!(tier_at(FeatureLevel::FIVE, &[one, other]).unwrap(), None);
+            let tiered = tier_at(FeatureLevel::THIRTEEN, &[TIERED, one, other]);
+            assert!(matches!(tiered, Err(PlanError::Config(_))), "{one:?}");
+        }
+    }
+
+    #[test]
+    fn tier_stays_on_without_consent_even_after_a_stale_plan() {
+        let mut state = cluster(1);
+        let topic = create(&state, &named("a")).unwrap();
+        state.apply(MetadataIndex::new(9), &Command::CreateTopic(topic));
+        let alter = |state: &State, pairs: &[(&str, &str)]| {
+            let set = settings_of(pairs);
+            plan_alter_topic(state, &TopicEdit { name: "a".into(), set, ..TopicEdit::default() })
+        };
+        let off = ("remote.storage.enable", "false");
+        let stale = alter(&state, &[off, ("cleanup.policy", "compact")]).unwrap();
+        let on = alter(&state, &[TIERED]).unwrap();
+        state.apply(MetadataIndex::new(10), &on);
+        state.apply(MetadataIndex::new(11), &stale);
+        assert_eq!(state.topic("a").unwrap().compaction(), None);
+        assert!(matches!(alter(&state, &[off]), Err(PlanError::Config(ConfigError::TierInUse))));
+        let wanted = alter(&state, &[off, ("remote.log.delete.on.disable", "true")]).unwrap();
+        state.apply(MetadataIndex::new(12), &wanted);
+        assert_eq!(state.topic("a").unwrap().tier(), None);
     }
 
     #[test]

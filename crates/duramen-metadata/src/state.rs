@@ -20,6 +20,7 @@ use duramen_types::{
 };
 
 use crate::command::{Command, FormedMark, NewTopic, TopicChange};
+use crate::config::{ConfigKey, TierConfig};
 use crate::limits::{
     DELETED_TOPICS_MAX, PARTITIONS_MAX, PRODUCER_ID_END, RETIRED_INCARNATIONS_MAX,
 };
@@ -223,7 +224,12 @@ impl State {
 
     fn alter(&mut self, change: &TopicChange) -> Result<Outcome, Refusal> {
         let before = self.named(&change.name, change.topic)?.settings.clone();
-        let settings = self.changed_settings(&before, &change.set, &change.unset)?;
+        let mut settings = self.changed_settings(&before, &change.set, &change.unset)?;
+        // The change was planned on a stale state. No topic is tiered below level 13, so all
+        // versions agree on the result.
+        if TierConfig::lacks_consent(&before, &settings) {
+            settings.insert(ConfigKey::RemoteStorageEnable.name().into(), "true".into());
+        }
         self.topic_label_bytes += label::bytes(&settings);
         self.topic_label_bytes -= label::bytes(&before);
         let topic = self.named(&change.name, change.topic)?;

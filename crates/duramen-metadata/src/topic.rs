@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use duramen_types::{NodeId, Offset, PartitionId, ReplicaId, Timestamp, TopicId};
 
-use crate::config::{CompactionConfig, Settings, TopicConfig};
+use crate::config::{CompactionConfig, Settings, TierConfig, TopicConfig};
 use crate::limits::{GROUPS_TOPIC, RESERVED_PREFIX};
 
 /// A node of the cluster.
@@ -239,6 +239,12 @@ impl Topic {
     #[must_use]
     pub fn compaction(&self) -> Option<CompactionConfig> {
         CompactionConfig::of(&self.settings)
+    }
+
+    /// The settings of the tier, if the topic is tiered.
+    #[must_use]
+    pub fn tier(&self) -> Option<TierConfig> {
+        TierConfig::of(&self.settings)
     }
 
     /// Returns a partition.

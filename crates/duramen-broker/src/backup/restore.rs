@@ -9,8 +9,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use duramen_boxed::boxed;
 use duramen_metadata::{
-    Command, Outcome, RESTORED_FROM, RESTORED_UNTIL, RESTORING, SCHEMAS_TOPIC, Topic, TopicChange,
-    TopicRequest, plan_restore_topic,
+    Command, ConfigKey, Outcome, RESTORED_FROM, RESTORED_UNTIL, RESTORING, SCHEMAS_TOPIC,
+    TierConfig, Topic, TopicChange, TopicRequest, plan_restore_topic,
 };
 use duramen_node::{find_fresh, wait_formed};
 use duramen_queue::limits::RESTORED_COUNT_MAX;
@@ -75,6 +75,13 @@ impl Backup {
         let found = find_fresh(local, |state| state.topic(&request.name).cloned()).await?;
         if let Some(topic) = found.filter(|topic| topic.restored_from() == Some(backup)) {
             return Ok((topic, local.metadata().applied()));
+        }
+        let can_tier = self.topics.check_tier(&request.settings).is_ok()
+            && local.metadata().level() >= FeatureLevel::THIRTEEN;
+        if TierConfig::is_enabled(&request.settings) && !can_tier {
+            // The local retention then has no effect, so all records stay on disk.
+            request.settings.remove(ConfigKey::RemoteStorageEnable.name());
+            tracing::warn!(topic = ?request.name, "restoring a tiered topic without a tier");
         }
         let (mut command, count) = {
             let state = local.metadata().state();

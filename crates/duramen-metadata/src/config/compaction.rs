@@ -1,6 +1,6 @@
 //! The settings of compacted topics.
 
-use super::{ConfigKey, LARGEST, Settings};
+use super::{ConfigKey, LARGEST, Settings, TierConfig};
 use crate::error::ConfigError;
 
 /// More digits than any ratio needs.
@@ -24,7 +24,9 @@ impl CompactionConfig {
     #[must_use]
     pub fn of(settings: &Settings) -> Option<Self> {
         let number = |key: ConfigKey| key.number_in(settings).unwrap_or(LARGEST);
-        has_policy(settings, "compact").then(|| Self {
+        // Two concurrent changes can set both. The tier wins, so no record is removed.
+        let is_compacted = has_policy(settings, "compact") && !TierConfig::is_enabled(settings);
+        is_compacted.then(|| Self {
             dirty_ratio: ConfigKey::MinCleanableDirtyRatio
                 .value_in(settings)
                 .parse()

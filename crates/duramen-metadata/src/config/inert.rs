@@ -39,7 +39,7 @@ const fn key(name: &'static str, default_value: &'static str, values: InertValue
 use InertValues::{Count, Flag, Int, Number, Off, Text};
 
 /// All settings without an effect, sorted by name.
-pub const INERT_KEYS: [InertKey; 20] = [
+pub const INERT_KEYS: [InertKey; 15] = [
     key("compression.gzip.level", "-1", Int),
     key("compression.lz4.level", "9", Int),
     key("compression.zstd.level", "3", Int),
@@ -49,15 +49,10 @@ pub const INERT_KEYS: [InertKey; 20] = [
     key("follower.replication.throttled.replicas", "", Text),
     key("index.interval.bytes", "4096", Int),
     key("leader.replication.throttled.replicas", "", Text),
-    key("local.retention.bytes", "-2", Number),
-    key("local.retention.ms", "-2", Number),
     key("message.downconversion.enable", "true", Flag),
     // Acknowledged records are always on a majority of the replicas, such as two of three.
     key("min.insync.replicas", "1", Count),
     key("preallocate", "false", Flag),
-    key("remote.log.copy.disable", "false", Flag),
-    key("remote.log.delete.on.disable", "false", Flag),
-    key("remote.storage.enable", "false", Off("there is no remote storage")),
     key("segment.index.bytes", "10485760", Int),
     key("segment.jitter.ms", "0", Number),
     key(
