@@ -3,7 +3,6 @@
 
 mod dir;
 pub(crate) mod format;
-mod s3;
 
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
@@ -13,6 +12,7 @@ use bytes::Bytes;
 use duramen_command::error::{CliError, full_text};
 use duramen_env::Tasks;
 use duramen_record::Batch;
+use duramen_store::{Location, s3};
 use futures::TryStreamExt as _;
 use object_store::local::LocalFileSystem;
 use object_store::memory::InMemory;
@@ -23,8 +23,6 @@ use self::format::{
     BATCHES, Chunk, Content, LEDGERS, MANIFESTS, Manifest, SECURITY, manifest_path,
 };
 use crate::limits;
-
-const S3: &str = "s3://";
 
 /// A place that holds the backups of one cluster.
 #[derive(Debug)]
@@ -52,13 +50,15 @@ impl Archive {
     pub(crate) fn open(location: &str) -> Result<Self, CliError> {
         let failed =
             |error| CliError::Failed(format!("could not open {location}: {}", full_text(&error)));
-        let (store, dir): (Box<dyn ObjectStore>, _) = if let Some(rest) = location.strip_prefix(S3)
+        let parsed = Location::parse(location);
+        let (store, dir): (Box<dyn ObjectStore>, _) = if let Some(Location::S3 { bucket, prefix }) =
+            &parsed
         {
-            let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-            (Box::new(PrefixStore::new(s3::open(bucket).map_err(failed)?, prefix)), None)
-        } else if location.contains("://") {
+            let bucket = s3::open(bucket, limits::S3_RETRY_TIME).map_err(failed)?;
+            (Box::new(PrefixStore::new(bucket, prefix.as_str())), None)
+        } else if parsed.is_none() {
             return Err(CliError::Usage(format!(
-                "use a directory or {S3}BUCKET/PREFIX instead of {location}"
+                "use a directory or s3://BUCKET/PREFIX instead of {location}"
             )));
         } else if std::fs::exists(location).is_ok_and(|exists| !exists) {
             return Err(CliError::Failed(format!("there is no directory {location}")));

@@ -39,12 +39,6 @@ pub(crate) const BACKUP_TRANSACTION_WAIT: Duration = Duration::from_secs(75);
 /// The wait with `--last-stable`. The transactions of pipelines end within nine seconds.
 pub(crate) const BACKUP_LAST_STABLE_WAIT: Duration = Duration::from_secs(10);
 
-/// A request to S3 fails after this time without progress.
-pub(crate) const S3_STALL: Duration = Duration::from_secs(30);
-
-/// The slowest upload whose response is awaited. Four of them need a link of 260 kbit/s.
-pub(crate) const S3_BYTES_PER_SECOND_MIN: u64 = 8 << 10;
-
 /// A failed request to S3 is repeated for this long. One file takes minutes on a slow link.
 pub(crate) const S3_RETRY_TIME: Duration = Duration::from_secs(30 * 60);
 

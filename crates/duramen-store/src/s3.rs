@@ -17,14 +17,26 @@ use object_store::{ClientOptions, RetryConfig};
 
 use crate::limits;
 
-/// Opens a bucket with the settings in the `AWS_*` variables.
-pub(super) fn open(bucket: &str) -> object_store::Result<AmazonS3> {
+/// Opens a bucket with the settings in the `AWS_*` variables, without a request. Failed requests
+/// are repeated for `retry_timeout`. The credentials of a role are renewed before they expire.
+///
+/// # Errors
+/// Fails if a variable is invalid.
+pub fn open(bucket: &str, retry_timeout: Duration) -> object_store::Result<AmazonS3> {
+    build(AmazonS3Builder::from_env(), bucket, retry_timeout)
+}
+
+pub(crate) fn build(
+    settings: AmazonS3Builder,
+    bucket: &str,
+    retry_timeout: Duration,
+) -> object_store::Result<AmazonS3> {
     install_tls();
-    let mut builder = AmazonS3Builder::from_env()
+    let mut builder = settings
         .with_bucket_name(bucket)
         // Not every provider has this call, and files are deleted one by one anyway.
         .with_disable_bulk_delete(true)
-        .with_retry(RetryConfig { retry_timeout: limits::S3_RETRY_TIME, ..Default::default() });
+        .with_retry(RetryConfig { retry_timeout, ..Default::default() });
     if std::env::var_os("AWS_TIMEOUT").is_none() {
         builder = builder.with_http_connector(PatientConnector { stall: limits::S3_STALL });
     }
