@@ -1,0 +1,202 @@
+//! A store below a prefix of an S3 bucket.
+
+use std::fmt;
+use std::ops::Range;
+
+use bytes::Bytes;
+use duramen_command::error::full_text;
+use duramen_env::Boxed;
+use duramen_env::store::{Page, Store, StoreError};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};
+use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
+use object_store::path::Path;
+use object_store::{Error, ObjectStoreExt as _, PutPayload};
+
+use crate::request::{check_name, with_deadline};
+use crate::{limits, s3};
+
+pub(crate) struct Bucket {
+    client: AmazonS3,
+    /// Empty, or ends with a slash.
+    prefix: String,
+}
+
+// The client contains credentials.
+impl fmt::Debug for Bucket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Bucket").field("prefix", &self.prefix).finish_non_exhaustive()
+    }
+}
+
+impl Bucket {
+    pub(crate) fn open(
+        mut settings: AmazonS3Builder,
+        bucket: &str,
+        prefix: &str,
+    ) -> Result<Self, StoreError> {
+        if settings.get_config_value(&AmazonS3ConfigKey::Checksum).is_none() {
+            // Signing the payload needs SHA-256, which is much slower. The CRC's header is signed.
+            settings =
+                settings.with_checksum_algorithm(Checksum::CRC64NVME).with_unsigned_payload(true);
+        }
+        let mut prefix = String::from(Path::parse(prefix).map_err(|it| classify(it.into()))?);
+        if !prefix.is_empty() {
+            prefix.push('/');
+        }
+        let client = s3::build(settings, bucket, limits::RETRY_TIME).map_err(classify)?;
+        Ok(Self { client, prefix })
+    }
+
+    fn key(&self, name: &str) -> Result<Path, StoreError> {
+        check_name(name)?;
+        Path::parse(format!("{}{name}", self.prefix)).map_err(|it| classify(it.into()))
+    }
+}
+
+fn classify(error: Error) -> StoreError {
+    let text = full_text(&error);
+    match error {
+        Error::NotFound { .. } if !text.contains("NoSuchBucket") => StoreError::Missing,
+        Error::PermissionDenied { .. } | Error::Unauthenticated { .. } => StoreError::Denied(text),
+        // The library has no variants for a denied listing, an expired token or a timeout.
+        _ if text.contains("403 Forbidden") || text.contains("ExpiredToken") => {
+            StoreError::Denied(text)
+        }
+        _ if text.contains("timed out") => StoreError::TimedOut,
+        _ => StoreError::Other(text),
+    }
+}
+
+impl Store for Bucket {
+    fn put<'a>(&'a self, name: &'a str, parts: Vec<Bytes>) -> Boxed<'a, Result<(), StoreError>> {
+        let payload: PutPayload = parts.into_iter().collect();
+        with_deadline(payload.content_length() as u64, async move {
+            let key = self.key(name)?;
+            self.client.put(&key, payload).await.map(drop).map_err(classify)
+        })
+    }
+
+    fn get<'a>(&'a self, name: &'a str, range: Range<u64>) -> Boxed<'a, Result<Bytes, StoreError>> {
+        let length = range.end.saturating_sub(range.start);
+        with_deadline(length, async move {
+            let key = self.key(name)?;
+            let bytes = self.client.get_range(&key, range.clone()).await.map_err(classify)?;
+            if bytes.len() as u64 != length {
+                return Err(StoreError::bad_range(&range));
+            }
+            Ok(bytes)
+        })
+    }
+
+    fn size<'a>(&'a self, name: &'a str) -> Boxed<'a, Result<u64, StoreError>> {
+        with_deadline(0, async move {
+            let key = self.key(name)?;
+            self.client.head(&key).await.map(|object| object.size).map_err(classify)
+        })
+    }
+
+    fn delete<'a>(&'a self, name: &'a str) -> Boxed<'a, Result<(), StoreError>> {
+        with_deadline(0, async move {
+            let key = self.key(name)?;
+            match self.client.delete(&key).await.map_err(classify) {
+                Err(StoreError::Missing) => Ok(()),
+                other => other,
+            }
+        })
+    }
+
+    fn list<'a>(
+        &'a self,
+        prefix: &'a str,
+        page: Option<&'a str>,
+    ) -> Boxed<'a, Result<Page, StoreError>> {
+        with_deadline(0, async move {
+            let prefix = format!("{}{prefix}", self.prefix);
+            let options =
+                PaginatedListOptions { page_token: page.map(str::to_owned), ..Default::default() };
+            let found = self
+                .client
+                .list_paginated(Some(prefix.as_str()), options)
+                .await
+                .map_err(classify)?;
+            let objects = found.result.objects.into_iter().filter_map(|object| {
+                let key = String::from(object.location);
+                Some((key.strip_prefix(self.prefix.as_str())?.to_owned(), object.size))
+            });
+            Ok(Page { objects: objects.collect(), next: found.page_token })
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    async fn start() -> (Bucket, TcpListener) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let endpoint = format!("http://{}", listener.local_addr().unwrap());
+        // Fixed keys switch the search for the machine's role off.
+        let settings = AmazonS3Builder::new()
+            .with_access_key_id("dummy")
+            .with_secret_access_key("dummy")
+            .with_metadata_endpoint(endpoint.as_str())
+            .with_endpoint(endpoint)
+            .with_allow_http(true);
+        (Bucket::open(settings, "bucket", "tier/").unwrap(), listener)
+    }
+
+    /// Responds to one request, and returns its text.
+    async fn respond(listener: &TcpListener, status: &str, body: &str) -> String {
+        let (mut socket, _) = listener.accept().await.unwrap();
+        let mut request = String::new();
+        while !request.ends_with(if request.starts_with("PUT") { "\n123456789" } else { "\n\r\n" })
+        {
+            request.push(char::from(socket.read_u8().await.unwrap()));
+        }
+        let headers = format!("etag: 1\r\nconnection: close\r\ncontent-length: {}", body.len());
+        let response = format!("HTTP/1.1 {status}\r\n{headers}\r\n\r\n{body}");
+        socket.write_all(response.as_bytes()).await.unwrap();
+        request
+    }
+
+    #[tokio::test]
+    async fn upload_carries_a_crc_of_all_parts() {
+        let (store, server) = start().await;
+        let put = store.put("a/b", vec!["1234".into(), "56789".into()]);
+        let (put, request) = tokio::join!(put, respond(&server, "200 OK", ""));
+        put.unwrap();
+        for part in ["PUT /bucket/tier/a/b ", "crc64nvme: rosUhgp5mIg=", "UNSIGNED-PAYLOAD"] {
+            assert!(request.contains(part), "{request}");
+        }
+    }
+
+    #[tokio::test]
+    async fn missing_and_denied_objects_are_told_apart() {
+        let (store, server) = start().await;
+        for (status, body, expected) in [
+            ("404 Not Found", "NoSuchKey", "Missing"),
+            ("404 Not Found", "NoSuchBucket", "Other"),
+            ("403 Forbidden", "", "Denied"),
+            ("400 Bad Request", "ExpiredToken", "Denied"),
+        ] {
+            let (read, _) = tokio::join!(store.get("a", 0..1), respond(&server, status, body));
+            let error = format!("{:?}", read.unwrap_err());
+            assert!(error.starts_with(expected), "{error}");
+        }
+    }
+
+    #[tokio::test]
+    async fn listing_hides_the_prefix_and_passes_tokens() {
+        let (store, server) = start().await;
+        let body = "<ListBucketResult><Contents><Key>tier/a/b</Key><Size>3</Size>\
+                    <LastModified>2026-01-01T00:00:00Z</LastModified></Contents>\
+                    <NextContinuationToken>two</NextContinuationToken></ListBucketResult>";
+        let (page, request) =
+            tokio::join!(store.list("a/", Some("one")), respond(&server, "200 OK", body));
+        assert_eq!(page, Ok(Page { objects: vec![("a/b".into(), 3)], next: Some("two".into()) }));
+        assert!(request.contains("token=one") && request.contains("=tier%2Fa%2F"), "{request}");
+    }
+}
