@@ -16,6 +16,7 @@ use duramen_command::limits::DEV_PORT;
 use duramen_command::output;
 use duramen_command::signals::Signals;
 use duramen_env::Env;
+use duramen_server::TierArgs;
 use duramen_server::faults::{EXAMPLE, Occurrence, Plan, Target};
 use duramen_types::plural;
 use futures::StreamExt;
@@ -88,6 +89,8 @@ pub struct DevArgs {
     /// Print a plan with all kinds of faults and explanations, and exit
     #[arg(long)]
     faults_example: bool,
+    #[command(flatten)]
+    tier: TierArgs,
 }
 
 /// Runs the command.
@@ -103,6 +106,7 @@ pub(crate) async fn run(args: DevArgs, mut context: Context) -> Result<(), CliEr
         0 => ClusterPlan::on_free_ports(&context.env, args.nodes, home.path()).await?,
         port => (ClusterPlan::new(args.nodes, port, home.path())?, Vec::new()),
     };
+    plan.tier_flags = args.tier.prepare()?;
     plan.default_partitions = args.default_partitions;
     plan.group_initial_delay_ms = args.group_initial_delay_ms;
     plan.auto_create_topics = !args.no_auto_create_topics;

@@ -55,6 +55,8 @@ pub(crate) struct ClusterPlan {
     pub(crate) nodes: Vec<NodePlan>,
     /// Number of partitions of topics that Kafka clients create without specifying it.
     pub(crate) default_partitions: u32,
+    /// The flags of tiered storage for every node.
+    pub(crate) tier_flags: Vec<String>,
     /// Whether missing topics are created when Kafka clients request them.
     pub(crate) auto_create_topics: bool,
     /// How long a new group of Kafka clients waits for more members.
@@ -106,6 +108,7 @@ impl ClusterPlan {
         Ok(Self {
             nodes,
             default_partitions: 1,
+            tier_flags: Vec::new(),
             auto_create_topics: true,
             group_initial_delay_ms: 0,
             secure: None,
@@ -236,6 +239,7 @@ impl ClusterPlan {
             .args(["--group-initial-delay-ms", &self.group_initial_delay_ms.to_string()])
             .args(self.auto_create_topics.then_some("--auto-create-topics"))
             .args(["--default-partitions", &self.default_partitions.to_string()])
+            .args(&self.tier_flags)
             .arg("--exit-with-stdin")
             .stdin(Stdio::piped())
             .stdout(if faults_seed.is_some() { Stdio::piped() } else { Stdio::null() })

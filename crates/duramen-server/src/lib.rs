@@ -7,7 +7,7 @@ mod limits;
 mod server;
 
 pub use server::health::HealthArgs;
-pub use server::{Protocol, ServerArgs, variables};
+pub use server::{Protocol, ServerArgs, TierArgs, variables};
 
 duramen_command::impl_run! {
     ServerArgs => server::run,

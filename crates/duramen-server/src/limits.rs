@@ -35,3 +35,6 @@ pub(crate) const HEALTH_RESPONSE_BYTES: u64 = 8 << 10;
 
 /// The smallest `client_memory_bytes` that is accepted. A node raises it until the largest batch fits.
 pub(crate) const CLIENT_MEMORY_SETTING_MIN: usize = 64 << 20;
+
+/// A tier's object is in memory during its upload, which is a single request.
+pub(crate) const TIER_OBJECT_BYTES_MAX: u64 = 1 << 30;

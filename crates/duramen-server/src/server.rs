@@ -18,6 +18,7 @@ mod security;
 mod security_config;
 #[cfg(test)]
 mod tests;
+mod tier;
 mod usage;
 
 use std::path::PathBuf;
@@ -34,6 +35,7 @@ use layers::Flags;
 pub use layers::variables;
 use options::Options;
 pub use protocols::Protocol;
+pub use tier::TierArgs;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -21,6 +21,7 @@ use super::external::ExternalConfig;
 use super::options::Options;
 use super::protocols::Protocol;
 use super::security_config::SecurityConfig;
+use super::tier::TierSettings;
 use crate::limits;
 
 /// The default log filter. Libraries log a warning for every call to an unreachable node, several
@@ -84,6 +85,7 @@ pub(crate) struct ServerConfig {
     pub(crate) stop_wait: Duration,
     /// The logging options.
     pub(crate) log: LogOptions,
+    pub(super) tier: Option<TierSettings>,
     pub(super) security: SecurityConfig,
     pub(super) console: duramen_http::ConsoleOptions,
     pub(super) external: ExternalConfig,
@@ -133,6 +135,7 @@ impl ServerConfig {
             console: options.console([&advertise, &advertise_http])?,
             external: ExternalConfig::new(&options, kafka_listen.as_deref(), may_expose)?,
             protocols: options.protocols(may_expose)?,
+            tier: TierSettings::new(&options)?,
             amqp: options.amqp(),
             push_hosts: options.push_hosts()?,
             security: SecurityConfig::new(&options)?,

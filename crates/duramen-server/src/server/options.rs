@@ -9,6 +9,7 @@ use duramen_command::values::size;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 
+pub(super) const TIER: &str = "Tiered storage";
 const PROTOCOLS: &str = "Clients of other queue systems";
 const EXTERNAL: &str = "Clients in another network";
 const SECURITY: &str = "Security";
@@ -95,6 +96,27 @@ pub(crate) struct Options {
     /// How long SIGTERM waits while a partition needs this node for its majority [default: 30s]
     #[arg(long, value_name = "DURATION")]
     pub(super) stop_wait: Option<String>,
+    /// Store for the old records of tiered topics: s3://BUCKET/PREFIX or a directory
+    #[arg(long, value_name = "URL", help_heading = TIER)]
+    pub(super) tier: Option<String>,
+    /// Longest time that a record waits for its upload [default: 1h]
+    #[arg(long, value_name = "DURATION", help_heading = TIER)]
+    pub(super) tier_interval: Option<String>,
+    /// Upload when a partition has this many new bytes [default: 67108864]
+    #[arg(long, value_name = "BYTES", help_heading = TIER, value_parser = size::<u64>)]
+    #[serde(default, deserialize_with = "size_in_file")]
+    pub(super) tier_object_bytes: Option<u64>,
+    /// How long an object stays after it is no longer needed [default: 1h]
+    #[arg(long, value_name = "DURATION", help_heading = TIER)]
+    pub(super) tier_grace: Option<String>,
+    /// Memory for data that was read from the store [default: 167772160]
+    #[arg(long, value_name = "BYTES", help_heading = TIER, value_parser = size::<u64>)]
+    #[serde(default, deserialize_with = "size_in_file")]
+    pub(super) tier_cache_bytes: Option<u64>,
+    /// Bytes per second that a node uploads; 0 = no limit [default: 0]
+    #[arg(long, value_name = "BYTES", help_heading = TIER, value_parser = size::<u64>)]
+    #[serde(default, deserialize_with = "size_in_file")]
+    pub(super) tier_upload_rate: Option<u64>,
     /// Address for clients of Google Cloud Pub/Sub [default: off]
     #[arg(long, value_name = "HOST:PORT", help_heading = PROTOCOLS)]
     pub(super) pubsub_listen: Option<String>,

@@ -295,7 +295,7 @@ async fn open(
             assignor: config.group_assignor,
         },
         compaction_bytes_per_second: config.compaction_bytes_per_second,
-        tier: None,
+        tier: config.tier.as_ref().map(|tier| tier.open(env)).transpose()?,
     };
     let opening = env.clone();
     let opened = env.tasks.blocking("broker-open", move || Broker::open(&opening, options)).await;

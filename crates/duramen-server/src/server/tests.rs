@@ -10,7 +10,7 @@ use duramen_command::global_args::GlobalArgs;
 use super::*;
 
 /// Each option with two values, as they are written in the file. `insecure` has its own test.
-const OPTIONS: [(&str, [&str; 2]); 48] = [
+const OPTIONS: [(&str, [&str; 2]); 54] = [
     ("id", ["11", "22"]),
     ("dir", ["'one'", "'22'"]),
     ("listen", ADDRESSES),
@@ -34,6 +34,12 @@ const OPTIONS: [(&str, [&str; 2]); 48] = [
     ("auto_create_topics", BOOLEANS),
     ("default_partitions", NUMBERS),
     ("stop_wait", ["'11s'", "'22s'"]),
+    ("tier", TEXTS),
+    ("tier_interval", ["'11s'", "'22s'"]),
+    ("tier_object_bytes", NUMBERS),
+    ("tier_grace", ["'11s'", "'22s'"]),
+    ("tier_cache_bytes", NUMBERS),
+    ("tier_upload_rate", NUMBERS),
     ("log", ["'warn'", "'info,a=debug'"]),
     ("log_format", ["'json'", "'text'"]),
     ("pubsub_listen", ADDRESSES),
@@ -69,7 +75,7 @@ const REQUIRED: &str = "id = 1\ndir = 'data'\nseed = ['a:1']\n";
 
 /// The options without which some others are rejected or have no effect.
 const PREREQUISITES: &str = "tls_dir = 'a'\njwks = 'b'\njwt_issuer = 'c'\njwt_audience = 'd'
-external_listen = '127.0.0.1:1'\nkafka_external_listen = '127.0.0.1:2'\n";
+external_listen = '127.0.0.1:1'\nkafka_external_listen = '127.0.0.1:2'\ntier = 'e'\n";
 
 #[derive(Parser)]
 struct Line {
@@ -123,6 +129,12 @@ fn effect(config: &ServerConfig, key: &str) -> String {
         "auto_create_topics" => &config.auto_create_topics,
         "default_partitions" => &config.default_partitions,
         "stop_wait" => &config.stop_wait,
+        "tier" => &config.tier.as_ref().map(|it| &it.location),
+        "tier_interval" => &config.tier.as_ref().map(|it| &it.interval),
+        "tier_object_bytes" => &config.tier.as_ref().map(|it| &it.object_bytes),
+        "tier_grace" => &config.tier.as_ref().map(|it| &it.grace),
+        "tier_cache_bytes" => &config.tier.as_ref().map(|it| &it.cache_bytes),
+        "tier_upload_rate" => &config.tier.as_ref().map(|it| &it.upload_rate),
         "log" => &config.log.filter,
         "log_format" => &config.log.format,
         "pubsub_listen" | "sqs_listen" | "amqp_listen" | "azure_listen" => &protocol,
