@@ -242,6 +242,7 @@ async fn describe(args: &NameArgs, context: &Context) -> Result<(), CliError> {
 async fn alter(args: AlterArgs, context: &Context) -> Result<(), CliError> {
     let admin = args.client.connect(context).await?.admin();
     settings::echo(&args.config);
+    Box::pin(settings::confirm_tier(&admin, &args)).await?;
     Box::pin(settings::confirm_retention(&admin, &args, context)).await?;
     let set: BTreeMap<String, String> =
         args.config.into_iter().map(settings::resolve_unlimited).collect();

@@ -42,6 +42,33 @@ pub(super) fn resolve_unlimited((key, value): (String, String)) -> (String, Stri
     (key, value)
 }
 
+/// Asks on a terminal if a change switches the tier off.
+pub(super) async fn confirm_tier(admin: &Admin, args: &AlterArgs) -> Result<(), CliError> {
+    if !would_ask(args.growth.yes) || new_value(args, ConfigKey::RemoteStorageEnable).is_none() {
+        return Ok(());
+    }
+    let config = admin.describe_topic(&args.name).await?.config;
+    let old =
+        |key: ConfigKey| config.iter().find(|it| it.name == key.name()).map(|it| it.value.as_str());
+    if !deletes_tier(old, |key| new_value(args, key)) {
+        return Ok(());
+    }
+    output::note("all records that are only in the object store will be deleted");
+    args.client
+        .confirm(&format!("Switch off the tier of {}", args.name), ConfirmArgs { yes: false })
+}
+
+/// Whether the nodes may accept a change and delete the tier. Old values are `None` if hidden.
+fn deletes_tier<'a>(
+    old: impl Fn(ConfigKey) -> Option<&'a str>,
+    new: impl Fn(ConfigKey) -> Option<&'a str>,
+) -> bool {
+    let is_off =
+        |value: Option<&str>| value.is_some_and(|it| it.trim().eq_ignore_ascii_case("false"));
+    let (enable, consent) = (ConfigKey::RemoteStorageEnable, ConfigKey::RemoteLogDeleteOnDisable);
+    !is_off(old(enable)) && is_off(new(enable)) && !is_off(new(consent).or_else(|| old(consent)))
+}
+
 /// Asks on a terminal if a change lowers the retention.
 pub(super) async fn confirm_retention(
     admin: &Admin,
@@ -145,4 +172,19 @@ fn new_value(args: &AlterArgs, key: ConfigKey) -> Option<&str> {
         args.config.iter().rfind(|(name, _)| name == key.name()).map(|(_, value)| value.as_str());
     let reset = args.reset.iter().any(|it| it == key.name()).then(|| key.default_value());
     set.or(reset)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_switching_off_with_consent_deletes_the_tier() {
+        let off = |key: ConfigKey| (key == ConfigKey::RemoteStorageEnable).then_some("False");
+        assert!(deletes_tier(|_| Some("true"), off));
+        assert!(deletes_tier(|_| None, off));
+        assert!(!deletes_tier(|_| Some("false"), off));
+        assert!(!deletes_tier(|_| Some("true"), |_| Some("false")));
+        assert!(!deletes_tier(|_| Some("true"), |_| None));
+    }
 }
