@@ -85,6 +85,7 @@ impl<R: ReplicatedLog> Partition<'_, R> {
     ) -> io::Result<NewEntry> {
         let (kind, payload) = match proposal {
             Proposal::Command(command) => (kinds::COMMAND, command),
+            Proposal::Tier(change) => (kinds::TIER, change),
             Proposal::Ledger(changes) => (kinds::LEDGER, changes),
             Proposal::LogStart(start) => (kinds::LOG_START, kinds::encode_log_start(start)),
             Proposal::Transaction(step) => return self.step_entry(&step, term),

@@ -14,6 +14,7 @@
 //! | internal, `COMPACT`   | `duramen.internal.v1.CompactionPlan`      | 0       |
 //! | internal,             | a step of a transaction that needs no     | 0       |
 //! | `TRANSACTION`         | marker                                    |         |
+//! | internal, `TIER`      | a change of the tier's list of objects    | 0       |
 //! | data                  | empty: offsets that a restore skips       | ≥ 1     |
 //! | gap                   | empty: entries that compaction has        | any     |
 //! |                       | removed; never an entry of Raft           |         |
@@ -39,6 +40,8 @@ pub const RESTORED: u8 = 6;
 pub const COMPACT: u8 = 7;
 /// A step of a transaction.
 pub const TRANSACTION: u8 = 17;
+/// A change of the tier's list.
+pub const TIER: u8 = 18;
 
 /// Encodes the payload of a `LOG_START` frame.
 #[must_use]

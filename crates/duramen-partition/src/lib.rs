@@ -31,6 +31,7 @@ mod progress;
 mod proposal;
 mod replicated_log;
 mod state;
+pub mod tier;
 mod time;
 mod transactions;
 

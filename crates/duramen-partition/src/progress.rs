@@ -1,5 +1,7 @@
 //! How far a replica has applied its log, as readers see it.
 
+use std::ops::Range;
+
 use duramen_types::{LogIndex, Offset, Term};
 
 /// The progress of a replica.
@@ -15,6 +17,37 @@ pub struct Progress {
     /// Term of the last applied entry. A leader may serve once this is its own term: then it has
     /// applied everything that earlier leaders committed.
     pub leader_term: Term,
-    /// Offset of the first record kept.
+    /// Offset of the first record kept, on disk or in the tier.
     pub log_start_offset: Offset,
+    /// Offset of the first record on this replica's disk.
+    pub local_start_offset: Offset,
+    /// Offset of the first record in the tier.
+    pub tier_start_offset: Offset,
+    /// One past the last record whose upload is applied.
+    pub tier_end_offset: Offset,
+}
+
+impl Progress {
+    /// The offsets in the tier.
+    #[inline]
+    #[must_use]
+    pub const fn tier(&self) -> Range<Offset> {
+        self.tier_start_offset..self.tier_end_offset
+    }
+
+    /// Whether a record is kept, but only in the tier.
+    #[inline]
+    #[must_use]
+    pub fn is_cold(&self, offset: Offset) -> bool {
+        (self.log_start_offset..self.local_start_offset).contains(&offset)
+    }
+
+    /// Sets what the disk and the tier hold. The tier counts only if it reaches the local log.
+    #[inline]
+    pub fn set_stored(&mut self, local_start: Offset, tier: Range<Offset>) {
+        self.log_start_offset =
+            if tier.end >= local_start { tier.start.min(local_start) } else { local_start };
+        self.local_start_offset = local_start;
+        (self.tier_start_offset, self.tier_end_offset) = (tier.start, tier.end);
+    }
 }

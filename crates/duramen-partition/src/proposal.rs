@@ -35,6 +35,8 @@ pub enum Proposal {
     Transaction(Box<Step>),
     /// How far all replicas compact their logs. Needs feature level 5.
     Compact(CompactionPlan),
+    /// An encoded [`Change`](crate::tier::Change). Needs feature level 13.
+    Tier(Bytes),
 }
 
 /// An entry that fills a new partition from a backup.
@@ -70,6 +72,7 @@ impl Proposal {
         match self {
             Self::Batches(Batches { payload, .. })
             | Self::Command(payload)
+            | Self::Tier(payload)
             | Self::Ledger(payload) => payload.len(),
             Self::LogStart(_) => size_of::<u64>(),
             Self::Transaction(_) => 2 * duramen_transaction::limits::ID_BYTES_MAX,
@@ -90,6 +93,7 @@ impl fmt::Display for Proposal {
             Self::Batches(batches) => write!(f, "{} records", batches.records),
             Self::Command(command) => write!(f, "command of {} bytes", command.len()),
             Self::Ledger(changes) => write!(f, "ledger entry of {} bytes", changes.len()),
+            Self::Tier(change) => write!(f, "tier entry of {} bytes", change.len()),
             Self::Restore(index, _) => write!(f, "restored entry {index}"),
             Self::Transaction(step) => write!(f, "{step:?}"),
             Self::LogStart(index) => write!(f, "log start {index}"),

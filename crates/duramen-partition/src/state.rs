@@ -1,6 +1,8 @@
 //! The state of a partition that is derived from its appended log: the sequence numbers of producers
 //! and their transactions, the ledgers of queues, and the plan of compaction.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use duramen_env::planted::{Planted, is_planted};
 use duramen_log::{Frame, FrameHeader, FrameKind};
@@ -14,6 +16,7 @@ use crate::compaction::CompactionPlan;
 use crate::kinds;
 use crate::producers::Producers;
 use crate::proposal::{Batches, ProducerRun};
+use crate::tier::{Change, List, Versions};
 
 /// The state after the last processed entry.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -23,6 +26,7 @@ pub struct PartitionState {
     pub(crate) transactions: PartitionTransactions,
     /// The plan, and the index of the last entry that has changed it.
     pub(crate) compaction: Option<(CompactionPlan, LogIndex)>,
+    pub(crate) tier: Versions,
 }
 
 /// Why a frame could not be processed. The log has verified its checksum, so the frame was written
@@ -46,6 +50,8 @@ pub enum FrameError {
     Transaction { index: LogIndex },
     #[error("could not read the compaction plan of log index {index}")]
     Compaction { index: LogIndex },
+    #[error("could not read the tier entry of log index {index}")]
+    Tier { index: LogIndex },
     #[error("log index {index} was removed, but no saved state includes it")]
     Gap { index: LogIndex },
 }
@@ -94,6 +100,11 @@ impl PartitionState {
                 self.transactions.forget_aborted(plan.replay.offset);
                 Ok(())
             }
+            FrameKind::Internal(kinds::TIER) => {
+                let change = Change::decode(&frame.payload).ok_or(FrameError::Tier { index })?;
+                self.tier.appended(index, change, header.base_offset, header.append_time);
+                Ok(())
+            }
             FrameKind::Internal(_) => Ok(()),
             FrameKind::Gap { .. } => Err(FrameError::Gap { index }),
         }
@@ -126,6 +137,12 @@ impl PartitionState {
         self.transactions.advance(high_watermark)
     }
 
+    /// Records that the entries before an index are applied. Returns the offsets in the tier.
+    #[inline]
+    pub fn advance_tier(&mut self, applied_end: LogIndex) -> Range<Offset> {
+        self.tier.advance(applied_end)
+    }
+
     /// Forgets the aborted transactions that have ended before an offset. No replica may have their
     /// records.
     pub fn forget_aborted(&mut self, before: Offset) {
@@ -150,6 +167,7 @@ impl PartitionState {
     pub fn to_wire(&self) -> pb::ReplicaState {
         pb::ReplicaState {
             membership: None,
+            tier: self.tier.latest().map(|list| list.encode()).unwrap_or_default(),
             producers: self.producers.to_wire(),
             ledgers: self.ledgers.encode().into(),
             transactions: match self.transactions.is_unused()
@@ -177,6 +195,10 @@ impl PartitionState {
             Some(plan) => Some((CompactionPlan::from_wire(plan)?, index)),
             None => None,
         };
-        Some(Self { producers, ledgers, transactions, compaction })
+        let tier = match &state.tier[..] {
+            [] => Versions::default(),
+            bytes => Versions::saved(List::decode(bytes)?),
+        };
+        Some(Self { producers, ledgers, transactions, compaction, tier })
     }
 }

@@ -2,7 +2,7 @@
 
 use duramen_log::{Frame, FrameKind};
 pub(crate) use duramen_partition::kinds::{
-    BLANK, COMMAND, COMPACT, LEDGER, LOG_START, MEMBERSHIP, REJECTED, RESTORED, TRANSACTION,
+    BLANK, COMMAND, COMPACT, LEDGER, LOG_START, MEMBERSHIP, REJECTED, RESTORED, TIER, TRANSACTION,
 };
 use duramen_types::LogIndex;
 
@@ -43,7 +43,7 @@ pub(crate) fn from_frame(frame: Frame) -> Result<Entry, WireError> {
         }
         FrameKind::Data
         | FrameKind::Internal(
-            COMMAND | LOG_START | REJECTED | LEDGER | RESTORED | COMPACT | TRANSACTION,
+            COMMAND | LOG_START | REJECTED | LEDGER | RESTORED | COMPACT | TRANSACTION | TIER,
         ) => LogPayload::Stored,
         FrameKind::Internal(kind) => return Err(NewerVersion::of_entry(kind).into()),
         FrameKind::Gap { .. } => return Err(WireError::Invalid { part: "frame kind" }),

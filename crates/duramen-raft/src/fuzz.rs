@@ -83,6 +83,8 @@ pub const DECODERS: &[Decoder] = &[
         memory: MemoryLimit::FIELDS,
     },
     partition::COMPACTION_PLAN,
+    partition::TIER_CHANGE,
+    partition::TIER_PART,
     partition::COMPACTION_PROGRESS,
     Decoder {
         name: "raft-snapshot",

@@ -54,7 +54,7 @@ pub use duramen_partition::{
     BatchId, BatchSummary, Batches, Check, Checksums, ClockState, Clocks, ClusterTime,
     CompactionError, CompactionPlan, CompactionRound, CompactionRules, Expiry, FetchedBatches,
     Hold, ProducerState, Progress, Proposal, QueueTrim, ReplayStart, Restored, StepDone,
-    TrimTarget,
+    TrimTarget, tier,
 };
 pub use fail_stop::FailStop;
 pub use group::{GroupStatus, ProposeError, Proposed, RaftGroup, check_entry_bytes};

@@ -82,7 +82,8 @@ impl Machine {
                 | entry::LEDGER
                 | entry::RESTORED
                 | entry::COMPACT
-                | entry::TRANSACTION,
+                | entry::TRANSACTION
+                | entry::TIER,
             ) => {}
             FrameKind::Internal(kind) => {
                 return Err(self.replica.bad_entry(NewerVersion::of_entry(kind).into()));
@@ -108,7 +109,12 @@ impl Machine {
         if let Some(machine) = &self.replica.machine {
             lock(machine).advanced(MetadataIndex::new(header.index.get()));
         }
-        let stable = self.replica.lock_tracker(|it| it.partition.advance(header.end_offset()));
+        let (stable, tier) = self.replica.lock_tracker(|it| {
+            (
+                it.partition.advance(header.end_offset()),
+                it.partition.advance_tier(header.index.next()),
+            )
+        });
         let stable =
             if is_planted(Planted::IgnoreOpenTransactions) { header.end_offset() } else { stable };
         self.replica.progress.send_modify(|progress| {
@@ -116,6 +122,7 @@ impl Machine {
             progress.last_stable_offset = progress.last_stable_offset.max(stable);
             progress.high_watermark = progress.high_watermark.max(header.end_offset());
             progress.leader_term = header.term;
+            progress.set_stored(progress.local_start_offset, tier);
         });
         self.replica.liveness.attention.mark(Mark::Changed);
         if self.replica.has_checkpoint_ready() || self.replica.note_growth(self.growth) {

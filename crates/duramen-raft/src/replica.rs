@@ -187,6 +187,7 @@ impl Replica {
         if tracker.partition.has_compaction_plan() {
             *lock(&replica.compacted) = replica.load_compacted();
         }
+        let tier = tracker.partition.advance_tier(applied.end_index());
         replica.lock().tracker = tracker;
         replica.tell_opened();
         let log_start_offset = replica.log.start().base_offset;
@@ -195,8 +196,9 @@ impl Replica {
             high_watermark: applied.next_offset.max(log_start_offset),
             last_stable_offset: stable.max(log_start_offset),
             leader_term: applied.leader_term(),
-            log_start_offset,
+            ..Progress::default()
         });
+        replica.progress.send_modify(|progress| progress.set_stored(log_start_offset, tier));
         Ok((replica, applied))
     }
 

@@ -2380,6 +2380,9 @@ pub struct ReplicaState {
     /// were any.
     #[prost(bytes = "bytes", tag = "14")]
     pub transactions: ::prost::bytes::Bytes,
+    /// The objects in the tier, in the format of `duramen-partition`. Needs feature level 13.
+    #[prost(bytes = "bytes", tag = "15")]
+    pub tier: ::prost::bytes::Bytes,
 }
 /// How far all replicas compact their logs. It is the payload of a log entry.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

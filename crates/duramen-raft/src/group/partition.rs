@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use duramen_env::panics::lock;
 use duramen_log::{Frame, LogError};
+use duramen_partition::tier::{Change, List, NewObject};
 use duramen_partition::{
     AbortedRanges, BatchId, Check, Checksums, CompactionError, CompactionPlan, CompactionRound,
     CompactionRules, Expiry, FetchedBatches, Hold, Ledgers, Partition, PartitionTransactions,
@@ -184,6 +185,35 @@ impl RaftGroup {
     pub fn read_next_start_offset(&self) -> Result<Option<Offset>, LogError> {
         let Some(target) = self.replica.log_start_target() else { return Ok(None) };
         self.partition().read_start_offset(target)
+    }
+}
+
+/// The tier.
+impl RaftGroup {
+    /// See [`Partition::tier`].
+    #[must_use]
+    pub fn tier(&self) -> Option<Arc<List>> {
+        self.partition().tier()
+    }
+
+    /// The first offset on disk. During a trim, it is ahead of the one in the progress.
+    #[must_use]
+    pub fn local_start_offset(&self) -> Offset {
+        self.replica.log.start().base_offset
+    }
+
+    /// See [`Partition::read_object`].
+    pub fn read_object(&self, start: Offset, bytes: u64) -> Result<Option<NewObject>, LogError> {
+        self.partition().read_object(start, bytes)
+    }
+
+    /// Proposes a change of the list and waits until it is applied, with or without an effect. The
+    /// caller has checked feature level 13.
+    ///
+    /// # Errors
+    /// [`ProposeError`].
+    pub async fn commit_tier(&self, change: &Change, term: Term) -> Result<(), ProposeError> {
+        self.propose(Proposal::Tier(change.encode()), term).await?.outcome().await.map(drop)
     }
 }
 

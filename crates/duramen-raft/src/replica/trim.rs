@@ -156,7 +156,7 @@ impl Replica {
         self.wake.notify_one();
         let log_start_offset = self.log.start().base_offset;
         self.progress.send_modify(|progress| {
-            progress.log_start_offset = log_start_offset;
+            progress.set_stored(log_start_offset, progress.tier());
             progress.last_stable_offset = progress.last_stable_offset.max(log_start_offset);
             progress.high_watermark = progress.high_watermark.max(log_start_offset);
         });
