@@ -76,6 +76,9 @@ impl Detector {
             | Planted::RemoveTombstonesEarly => Self::TransactionSimulation,
             Planted::KeepLedgerEntries
             | Planted::TrustStaleMetadata
+            | Planted::TrimBeforeUpload
+            | Planted::CommitUnverifiedUpload
+            | Planted::SkipFailedColdRead
             | Planted::CampaignOnlyAsEffectiveVoter
             | Planted::BackupIgnoresNeededRecords => Self::MixedSimulation,
             Planted::ConfirmBeforeStore

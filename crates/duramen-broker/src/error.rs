@@ -24,6 +24,12 @@ use crate::limits;
 /// Why an operation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum BrokerError {
+    /// The object store has failed, or an object is damaged.
+    #[error("the tier is not available: {reason}")]
+    Tier {
+        /// What has failed.
+        reason: String,
+    },
     /// The node does not belong to a running cluster yet.
     #[error("this node is starting: {reason}")]
     Starting {
@@ -325,6 +331,7 @@ impl BrokerError {
             | Self::NoLeader
             | Self::Restoring
             | Self::StreamReplaced
+            | Self::Tier { .. }
             | Self::MetadataUnavailable { .. }
             | Self::UnknownOutcome
             | Self::Deadline(_)
@@ -381,6 +388,7 @@ impl BrokerError {
             | Self::NoLeader
             | Self::Restoring
             | Self::QueueFull
+            | Self::Tier { .. }
             | Self::StreamReplaced
             | Self::MetadataUnavailable { .. } => limits::NO_LEADER_RETRY,
             Self::Throttled(delay) => *delay,

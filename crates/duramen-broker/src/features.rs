@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::access::gate::Gate;
 use crate::admin::Admin;
 use crate::backup::Backup;
+use crate::cold::Cold;
 use crate::exchanges::Exchanges;
 use crate::groups::Groups;
 use crate::housekeeping::Housekeeping;
@@ -36,8 +37,9 @@ pub(crate) struct Features {
 
 impl Features {
     pub(crate) fn new(gate: &Arc<Gate>, options: &StartOptions) -> Self {
+        let cold = Cold::new(&gate.env.tasks, options.tier.as_ref());
         let gate = || Arc::clone(gate);
-        let log = Arc::new(Log::new(gate()));
+        let log = Arc::new(Log::new(gate(), cold.clone()));
         let topics = Arc::new(Topics::new(gate(), options.tier.is_some()));
         let users = Arc::new(Users::new(gate()));
         let groups = Arc::new(Groups::new(gate(), options.groups));

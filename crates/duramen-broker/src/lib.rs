@@ -5,6 +5,7 @@ mod access;
 mod admin;
 mod backup;
 mod broker;
+mod cold;
 mod compute;
 mod deletion;
 mod dispatch;
@@ -49,12 +50,14 @@ pub use admin::topic_state::{FollowerState, PartitionState, ReplicaState, TopicS
 pub use backup::restore::RestoreStep;
 pub use backup::{Backup, BackupState, CatalogPage, SecurityPage};
 pub use broker::Broker;
+pub use cold::{TierError, VerifiedTier, verify_tier};
 pub use deletion::{Confirmed, Deletion};
 pub use duramen_metadata::{ExternalAddresses, SCHEMAS_TOPIC};
 pub use duramen_node::{
     Founder, Identity, IdentityError, NodeError, NodeOptions, Phase, SecurityOptions,
 };
 pub use duramen_proto::v1::ErrorCode;
+pub use duramen_raft::tier::List as TierList;
 pub use duramen_raft::{ProducerState, read_journal, read_state_machine};
 pub use duramen_record::PlainRecord;
 pub use duramen_topology::names::EXCHANGE_PREFIX;

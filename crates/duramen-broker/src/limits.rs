@@ -5,6 +5,7 @@ mod fetch;
 mod outputs;
 mod queues;
 mod schemas;
+mod tier;
 
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ pub use self::fetch::*;
 pub use self::outputs::*;
 pub use self::queues::*;
 pub use self::schemas::*;
+pub use self::tier::*;
 
 /// Bytes of batches in one produce request.
 pub const PRODUCE_BYTES_MAX: usize = 64 << 20;

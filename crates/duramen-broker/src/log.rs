@@ -26,6 +26,7 @@ use self::produce::checks::Checks;
 use self::producer_ids::ProducerIds;
 use self::publish::IdleProducers;
 use crate::access::gate::Gate;
+use crate::cold::Cold;
 use crate::compute::ComputeSlots;
 use crate::limits;
 
@@ -34,6 +35,7 @@ use crate::limits;
 pub struct Log {
     gate: Arc<Gate>,
     pub(crate) checks: Checks,
+    pub(crate) cold: Cold,
     /// Limits how many reads decompress batches at the same time.
     pub(crate) opening_reads: ComputeSlots,
     /// Searches by timestamp have their own slots, because they may wait for the disk.
@@ -47,10 +49,11 @@ pub struct Log {
 }
 
 impl Log {
-    pub(crate) fn new(gate: Arc<Gate>) -> Self {
+    pub(crate) fn new(gate: Arc<Gate>, cold: Cold) -> Self {
         let slots = || ComputeSlots::new(gate.env.tasks.clone(), limits::OPENING_READS_MAX);
         Self {
             checks: Checks::new(gate.env.tasks.clone()),
+            cold,
             opening_reads: slots(),
             timestamp_searches: Arc::new(slots()),
             producer_ids: ProducerIds::default(),

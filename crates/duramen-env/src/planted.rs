@@ -91,11 +91,17 @@ pub enum Planted {
     ForgetSessionLocks,
     /// The token of an earlier owner is valid for a session that was locked again.
     AcceptOldSessionToken,
+    /// The local retention trims records whose upload is not committed.
+    TrimBeforeUpload,
+    /// An object enters the tier's list although its upload has failed.
+    CommitUnverifiedUpload,
+    /// A read from the tier that fails continues at the local log.
+    SkipFailedColdRead,
 }
 
 impl Planted {
     /// All bugs.
-    pub const ALL: [Self; 42] = [
+    pub const ALL: [Self; 45] = [
         Self::SkipFsync,
         Self::RetryFailedSync,
         Self::TruncateOnBadChecksum,
@@ -138,6 +144,9 @@ impl Planted {
         Self::KeepExclusiveQueues,
         Self::ForgetSessionLocks,
         Self::AcceptOldSessionToken,
+        Self::TrimBeforeUpload,
+        Self::CommitUnverifiedUpload,
+        Self::SkipFailedColdRead,
     ];
 
     /// Returns the bug's name on command lines, such as `forget-vote`.
@@ -186,6 +195,9 @@ impl Planted {
             Self::KeepExclusiveQueues => "keep-exclusive-queues",
             Self::ForgetSessionLocks => "forget-session-locks",
             Self::AcceptOldSessionToken => "accept-old-session-token",
+            Self::TrimBeforeUpload => "trim-before-upload",
+            Self::CommitUnverifiedUpload => "commit-unverified-upload",
+            Self::SkipFailedColdRead => "skip-failed-cold-read",
         }
     }
 

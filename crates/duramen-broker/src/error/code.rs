@@ -33,6 +33,7 @@ impl BrokerError {
             Self::Starting { .. }
             | Self::NoLeader
             | Self::Restoring
+            | Self::Tier { .. }
             | Self::StreamReplaced
             | Self::UnissuedProducer { .. }
             | Self::MetadataUnavailable { .. } => ErrorCode::Unavailable,

@@ -146,9 +146,28 @@ impl OffsetReader {
     }
 
     /// Returns the epoch in which a record was written, if it is stored.
+    ///
+    /// # Errors
+    /// [`BrokerError`], if the tier cannot be read.
     #[boxed]
-    pub async fn epoch_at(&self, offset: Offset) -> Option<Term> {
-        self.0.group().appended_at(offset).await.map(|(term, _)| term)
+    pub async fn epoch_at(&self, offset: Offset) -> Result<Option<Term>, BrokerError> {
+        self.0.term_at(offset).await
+    }
+
+    /// The first offset that can be read without the tier.
+    #[must_use]
+    pub fn first_local(&self) -> Offset {
+        let now = self.0.progress();
+        now.local_start_offset.max(now.log_start_offset)
+    }
+
+    /// The last offset in the tier, if it has records.
+    #[must_use]
+    pub fn last_tiered(&self) -> Option<Offset> {
+        let now = self.0.progress();
+        now.tier_end_offset
+            .prev()
+            .filter(|last| *last >= now.tier_start_offset.max(now.log_start_offset))
     }
 
     /// Like [`Reader::check_epoch`].

@@ -2,6 +2,7 @@
 
 mod ahead;
 mod rack;
+mod tiered;
 mod timestamp;
 
 use std::sync::Arc;
@@ -27,6 +28,7 @@ use self::rack::Role;
 use super::Log;
 use super::partition::WriteQueue;
 use crate::access::serving_node::{ResolvedPartition, ServingNode};
+use crate::cold::Cold;
 use crate::compute::ComputeSlots;
 use crate::error::BrokerError;
 use crate::forward::values::{Fetched, Position, Stability};
@@ -149,6 +151,7 @@ pub struct Reader {
     checksums: Checksums,
     role: Role,
     ahead: Option<Arc<ReadsAhead>>,
+    cold: Cold,
 }
 
 impl Reader {
@@ -181,6 +184,7 @@ impl Reader {
             checksums: Checksums::default(),
             role: Role::Leader,
             ahead: None,
+            cold: log.cold.clone(),
         }
     }
 
@@ -217,12 +221,20 @@ impl Reader {
         offset: Offset,
         bytes_max: u64,
     ) -> Result<FetchedBatches, BrokerError> {
+        if self.has_left_disk(offset) {
+            return self.read_cold(offset, bytes_max).await;
+        }
         let wanted = Wanted { partition: self.id, isolation: self.isolation, offset, bytes_max };
         let early = OptionFuture::from(self.ahead.as_ref().map(|ahead| ahead.take(wanted))).await;
         let read = match early.flatten() {
-            Some(read) => read,
-            None => self.read_log(wanted).await.map_err(|error| self.storage(&error))?,
+            Some(read) => Ok(read),
+            None => self.read_log(wanted).await,
         };
+        // A trim during the read makes it fail, or hides aborted transactions from it.
+        if self.has_left_disk(offset) {
+            return self.read_cold(offset, bytes_max).await;
+        }
+        let read = read.map_err(|error| self.storage(&error))?;
         let bytes = read.batches.iter().map(Bytes::len).sum::<usize>();
         // An entry above the limit is cut, so the next fetch would start within it.
         if let Some(ahead) = &self.ahead
@@ -326,50 +338,6 @@ impl Reader {
         })
     }
 
-    fn latest_timestamp(&self) -> Option<Timestamp> {
-        let segments = self.handle.group.segments();
-        let latest = segments.iter().map(|segment| segment.max_timestamp).max();
-        latest.filter(|time| *time > Timestamp::MIN)
-    }
-
-    /// Finds the first record with the largest timestamp.
-    async fn find_latest(
-        &self,
-        progress: Progress,
-    ) -> Result<Option<(Offset, Timestamp)>, BrokerError> {
-        let Some(mut above) = self.latest_timestamp() else { return Ok(None) };
-        if let Some(found) = self.find(above, progress).await? {
-            return Ok(Some(found));
-        }
-        // The segments also count records that are deleted or not committed yet.
-        let mut best = self.find(Timestamp::EPOCH, progress).await?;
-        while let Some((_, time)) = best
-            && above.millis_since(time) > 1
-        {
-            let middle = Timestamp::from_millis(time.as_millis().midpoint(above.as_millis()));
-            match self.find(middle, progress).await? {
-                None => above = middle,
-                found => best = found,
-            }
-        }
-        Ok(best)
-    }
-
-    /// Finds the first record with a timestamp or a later one. Returns its offset and timestamp.
-    async fn find(
-        &self,
-        time: Timestamp,
-        progress: Progress,
-    ) -> Result<Option<(Offset, Timestamp)>, BrokerError> {
-        let (group, begin) = (Arc::clone(self.group()), progress.log_start_offset);
-        if begin >= progress.high_watermark {
-            return Ok(None);
-        }
-        let search = move || timestamp::search(&group, time, begin);
-        let slot = self.timestamp_searches.reserve().await;
-        slot.run("find-timestamp", search).await.map_err(|error| self.storage(&error))?
-    }
-
     /// Reads batches from an offset. Waits for records if there are none yet, and for memory if the
     /// client has consumed too little of earlier responses.
     ///
@@ -427,6 +395,8 @@ impl Reader {
     ) -> Result<(FetchedBatches, Charge), BrokerError> {
         let wanted = usize::try_from(bytes_max).unwrap_or(usize::MAX);
         let mut needed = wanted.min(limits::FETCH_BYTES_MIN);
+        // The other partitions of the connection need the memory while this one waits for the store.
+        self.preload(offset).await?;
         loop {
             let mut charge = account.take(needed, wanted.max(needed)).await;
             let fetched = self.read_visible(offset, charge.bytes() as u64).await?;

@@ -73,13 +73,15 @@ impl Log {
                 Ok(part) => part.next_offset < part.high_watermark || part.nearer_node.is_some(),
                 Err(_) => true,
             };
-            let is_enough = counted + bytes >= bytes_min || !is_all || parts.iter().any(is_final);
+            let is_enough = counted + bytes >= bytes_min
+                || !is_all
+                || cursors.iter().zip(&parts).any(|(it, part)| !it.is_loading && is_final(part));
             if is_enough || has_ended || Instant::now() >= deadline {
                 break parts;
             }
             counted += bytes;
             drop(parts);
-            let changes = cursors.iter().map(|it| it.reader.wait_past(it.offset).boxed());
+            let changes = cursors.iter().map(|it| it.changed().boxed());
             let changes = std::iter::once(end.as_mut().boxed()).chain(changes);
             has_ended = select_all(changes).await.1 == 0;
         };
@@ -142,14 +144,30 @@ struct Cursor<'a> {
     reader: &'a Reader,
     offset: Offset,
     bytes_left: u64,
+    /// Whether the last pass has left the partition out, because it waits for the tier.
+    is_loading: bool,
 }
 
 impl<'a> Cursor<'a> {
+    /// Waits until another read may return more.
+    async fn changed(&self) {
+        if self.is_loading {
+            drop(self.reader.load(self.offset).await);
+        } else {
+            self.reader.wait_past(self.offset).await;
+        }
+    }
+
     /// Returns a cursor for each partition that could be opened.
     fn at_start(targets: &[FetchTarget], opened: &'a [Result<Reader, BrokerError>]) -> Vec<Self> {
         let cursors = targets.iter().zip(opened).filter_map(|(target, reader)| {
             let reader = reader.as_ref().ok()?;
-            Some(Self { reader, offset: target.offset, bytes_left: target.bytes_max })
+            Some(Self {
+                reader,
+                offset: target.offset,
+                bytes_left: target.bytes_max,
+                is_loading: false,
+            })
         });
         cursors.collect()
     }
@@ -165,6 +183,11 @@ async fn read_parts(
     let (mut parts, mut total) = (Vec::with_capacity(cursors.len()), 0);
     for cursor in cursors {
         let left = cursor.bytes_left.min(bytes_max.saturating_sub(total));
+        cursor.is_loading = left > 0 && cursor.reader.is_loading(cursor.offset);
+        if cursor.is_loading {
+            parts.push(Ok(cursor.reader.fetched(cursor.offset, cursor.reader.progress(), None)));
+            continue;
+        }
         let part =
             cursor.reader.read_records(cursor.offset, left, account, total == 0, skip_bytes).await;
         if let Ok(part) = &part {
@@ -285,9 +308,9 @@ impl Reader {
         let mut found = epoch;
         while low < high {
             let middle = low + (high - low) / 2;
-            match self.group().appended_at(Offset::new(middle)).await {
-                Some((term, _)) if term > epoch => high = middle,
-                Some((term, _)) => (found, low) = (term, middle + 1),
+            match self.term_at(Offset::new(middle)).await? {
+                Some(term) if term > epoch => high = middle,
+                Some(term) => (found, low) = (term, middle + 1),
                 // The record was removed by retention.
                 None => low = middle + 1,
             }

@@ -62,18 +62,24 @@ async fn list_offset(
         let reader = open(context, topic, partition_index, asked.current_leader_epoch).await?;
         let reader = reader.with_isolation(isolation(isolation_level));
         let mut listed = reader.locate(position).await?;
+        match (asked.timestamp, reader.last_tiered()) {
+            (EARLIEST_LOCAL, _) => listed.offset = reader.first_local(),
+            (LATEST_TIERED, Some(last)) => listed.offset = last,
+            (LATEST_TIERED, None) => return Ok(None),
+            _ => {}
+        }
         // Clients order positions by their epochs, so an old record must not get the current one.
-        if let Some(epoch) = reader.epoch_at(listed.offset).await {
+        if let Some(epoch) = reader.epoch_at(listed.offset).await? {
             listed.leader_epoch = epoch;
         }
-        Ok::<_, BrokerError>(listed)
+        Ok::<_, BrokerError>(Some(listed))
     };
     match listed.await {
         // No record is in a remote store.
-        Ok(_) if asked.timestamp == LATEST_TIERED => answer,
+        Ok(None) => answer,
         // There is no record with this timestamp or a later one.
-        Ok(ListedOffset { timestamp: None, .. }) if is_by_time => answer,
-        Ok(listed) => ListOffsetsPartitionResponse {
+        Ok(Some(ListedOffset { timestamp: None, .. })) if is_by_time => answer,
+        Ok(Some(listed)) => ListOffsetsPartitionResponse {
             offset: signed(listed.offset.get()),
             timestamp: listed.timestamp.map_or(-1, Timestamp::as_millis),
             leader_epoch: epoch(Some(listed.leader_epoch)),

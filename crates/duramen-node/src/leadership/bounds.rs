@@ -117,7 +117,9 @@ async fn here(local: &LocalNode, id: TopicPartition, offset: Offset) -> Option<B
         high_watermark = next;
     }
     let appended_at = if next < high_watermark {
-        handle.group.appended_at(next).await.map(|(_, time)| time)
+        // The lag of a group must not wait for the tier.
+        let estimate = || Some(handle.group.tier()?.span_at(next)?.estimate_append_time(next));
+        handle.group.appended_at(next).await.map(|(_, time)| time).or_else(estimate)
     } else {
         None
     };

@@ -202,6 +202,13 @@ impl RaftGroup {
         self.replica.log.start().base_offset
     }
 
+    /// Whether a record is before the tier's end, and no longer on this replica's disk.
+    #[must_use]
+    pub fn has_left_disk(&self, offset: Offset) -> bool {
+        let tier_end = self.replica.progress.borrow().tier_end_offset;
+        offset < tier_end && offset < self.local_start_offset()
+    }
+
     /// See [`Partition::read_object`].
     pub fn read_object(&self, start: Offset, bytes: u64) -> Result<Option<NewObject>, LogError> {
         self.partition().read_object(start, bytes)

@@ -42,7 +42,7 @@ impl Reader {
 
     /// Advances an offset over empty batches. Returns whether it has reached a batch with records.
     async fn skip_empty(&self, from: &mut Offset, bytes: &mut u64) -> Result<bool, BrokerError> {
-        while *bytes > 0 {
+        while *bytes > 0 && !self.is_loading(*from) {
             let read = self.read_visible(*from, limits::FETCH_SKIP_STEP_BYTES).await?;
             let sizes =
                 read.batches.iter().map(|entry| (entry.len() + FRAME_OVERHEAD_BYTES) as u64);
@@ -63,7 +63,11 @@ impl Reader {
     /// it, a consumer would never reach the end of a partition whose last marker was removed.
     async fn marker_before(&self, offset: Offset, end: Offset) -> Result<Fetched, BrokerError> {
         let (last, mut part) = (end.saturating_sub(1), self.fetched(offset, self.progress(), None));
-        if let Some((term, time)) = self.group().appended_at(last).await {
+        let appended = match self.group().appended_at(last).await {
+            None => self.term_at(last).await?.map(|term| (term, self.group().time().now())),
+            local => local,
+        };
+        if let Some((term, time)) = appended {
             let (producer, epoch) = (ProducerId::new(0), ProducerEpoch::ZERO);
             let marker = Marker { producer, epoch, is_commit: true }.build(time);
             let mut marker = marker.expect("the producer fits into a header").to_vec();

@@ -1,0 +1,218 @@
+//! Reads the records that only the tier has.
+//!
+//! Every request runs in a task of the cache. A caller may therefore poll a read once and drop it:
+//! the load continues, and a later read finds the result.
+
+mod cache;
+mod error;
+pub(crate) mod requests;
+mod verify;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use duramen_env::Tasks;
+use duramen_raft::tier::{Entry, Footer, Item, List, Span};
+use duramen_transaction::AbortedRanges;
+use duramen_types::{Offset, Term};
+use futures::FutureExt as _;
+
+use self::cache::Cache;
+pub use self::error::TierError;
+use self::requests::Part;
+pub use self::verify::{VerifiedTier, verify_tier};
+use crate::limits;
+use crate::options::TierOptions;
+
+/// A condition that holds for a whole if it holds for one of its parts.
+pub(crate) type Test<'a, T> = &'a (dyn Fn(&T) -> bool + Sync);
+
+/// The reads of a node. They fail if it has no store.
+#[derive(Clone, Debug)]
+pub(crate) struct Cold(Option<Arc<Cache>>);
+
+/// A verified block.
+#[derive(Clone, Debug)]
+pub(crate) struct Loaded {
+    pub(crate) span: Span,
+    entries: Arc<[Entry]>,
+    footer: Arc<Footer>,
+}
+
+impl Loaded {
+    /// The entries from the one that contains an offset.
+    pub(crate) fn starting_at(&self, offset: Offset) -> &[Entry] {
+        &self.entries[self.entries.partition_point(|it| it.span.end <= offset)..]
+    }
+
+    /// Returns the entry with an offset, the following ones that fit, and their aborted transactions.
+    pub(crate) fn read(&self, offset: Offset, bytes_max: u64) -> (Vec<Entry>, AbortedRanges) {
+        let (mut entries, mut bytes) = (Vec::<Entry>::new(), 0);
+        for entry in self.starting_at(offset) {
+            if !entries.is_empty() && (bytes + entry.batches.len()) as u64 > bytes_max {
+                break;
+            }
+            bytes += entry.batches.len();
+            entries.push(entry.clone());
+        }
+        // A small response must not keep a whole block alive after its eviction.
+        if 2 * bytes < self.entries.iter().map(|it| it.batches.len()).sum::<usize>() {
+            entries.iter_mut().for_each(|it| it.batches = Bytes::copy_from_slice(&it.batches));
+        }
+        let start = entries.first().map_or(offset, |it| it.span.start);
+        let end = entries.last().map_or(offset, |it| it.span.end);
+        (entries, self.footer.aborted(&(start..end)))
+    }
+}
+
+impl Cold {
+    pub(crate) fn new(tasks: &Tasks, options: Option<&TierOptions>) -> Self {
+        Self(options.map(|it| Cache::new(tasks.clone(), Arc::clone(&it.store), it.cache_bytes)))
+    }
+
+    fn cache(&self) -> Result<&Arc<Cache>, TierError> {
+        self.0.as_ref().ok_or(TierError::NoStore)
+    }
+
+    /// Finds the first object that ends after an offset and passes a test.
+    pub(crate) async fn find_object(
+        &self,
+        list: &List,
+        from: Offset,
+        test: Test<'_, Item>,
+    ) -> Result<Option<Item>, TierError> {
+        let (mut from, mut page) = (from.max(list.offsets().start), None::<Arc<[Item]>>);
+        loop {
+            let items: &[Item] = page.as_deref().unwrap_or(&list.items);
+            let end = items.last().map_or(list.end, |it| it.span.end);
+            let found = items.iter().find(|it| it.span.end > from && test(it)).copied();
+            match found {
+                Some(item) if item.height == 0 => return Ok(found),
+                Some(item) => {
+                    let (Part::Page(items), _) = self.cache()?.get(&item, None).await? else {
+                        return Err(TierError::damaged(&item));
+                    };
+                    page = Some(items);
+                }
+                None if page.is_some() => (from, page) = (end, None),
+                None => return Ok(None),
+            }
+        }
+    }
+
+    async fn object_at(&self, list: &List, offset: Offset) -> Result<Item, TierError> {
+        let found = self.find_object(list, offset, &|_| true).await?;
+        found.filter(|it| it.span.start <= offset).ok_or(TierError::NotListed(offset))
+    }
+
+    async fn footer(&self, object: &Item) -> Result<Arc<Footer>, TierError> {
+        match self.cache()?.get(object, None).await? {
+            (Part::Footer(footer), _) => Ok(footer),
+            _ => Err(TierError::damaged(object)),
+        }
+    }
+
+    /// Also returns whether this is the first use of a block that was loaded ahead.
+    async fn block(&self, object: &Item, offset: Offset) -> Result<(Loaded, bool), TierError> {
+        let footer = self.footer(object).await?;
+        let at = footer.blocks.partition_point(|it| it.span.end <= offset);
+        let block = *footer.blocks.get(at).ok_or(TierError::NotListed(offset))?;
+        match self.cache()?.get(object, Some(block)).await? {
+            (Part::Block(entries), was_ahead) => {
+                Ok((Loaded { span: block.span, entries, footer }, was_ahead))
+            }
+            _ => Err(TierError::damaged(object)),
+        }
+    }
+
+    /// Returns the block with an offset, and starts to load the following ones before `until`.
+    pub(crate) async fn load(
+        &self,
+        list: &List,
+        offset: Offset,
+        until: Offset,
+    ) -> Result<Loaded, TierError> {
+        let object = self.object_at(list, offset).await?;
+        let (loaded, is_sequential) = self.block(&object, offset).await?;
+        let bytes = if is_sequential { limits::TIER_AHEAD_BYTES } else { 1 };
+        self.load_ahead(list, (loaded.span.end, until), bytes);
+        Ok(loaded)
+    }
+
+    fn load_ahead(&self, list: &List, (mut next, until): (Offset, Offset), mut bytes: u64) {
+        let Some(cache) = &self.0 else { return };
+        for _ in 0..limits::TIER_AHEAD_OBJECTS {
+            if bytes == 0 || next >= until {
+                return;
+            }
+            let Some(Ok(object)) = self.object_at(list, next).now_or_never() else { return };
+            if let Some(Part::Footer(footer)) = cache.load_ahead(&object, None) {
+                for block in
+                    footer.blocks.iter().filter(|it| (next..until).contains(&it.span.start))
+                {
+                    if bytes == 0 {
+                        return;
+                    }
+                    cache.load_ahead(&object, Some(*block));
+                    bytes = bytes.saturating_sub(block.bytes);
+                }
+            } else {
+                bytes = bytes.saturating_sub(object.bytes);
+            }
+            next = object.span.end;
+        }
+    }
+
+    /// Finds the first entry that overlaps some offsets and passes a test.
+    pub(crate) async fn find_entry(
+        &self,
+        list: &List,
+        (mut from, until): (Offset, Offset),
+        test: Test<'_, Span>,
+    ) -> Result<Option<Entry>, TierError> {
+        let passes = |span: &Span| span.start < until && test(span);
+        let item_passes = |item: &Item| passes(&item.span);
+        while from < until {
+            let Some(object) = self.find_object(list, from, &item_passes).await? else { break };
+            let footer = self.footer(&object).await?;
+            let block = footer.blocks.iter().find(|it| it.span.end > from && passes(&it.span));
+            let Some(block) = block else {
+                from = object.span.end;
+                continue;
+            };
+            let (loaded, _) = self.block(&object, block.span.start).await?;
+            if let Some(entry) = loaded.starting_at(from).iter().find(|it| passes(&it.span)) {
+                return Ok(Some(entry.clone()));
+            }
+            from = loaded.span.end;
+        }
+        Ok(None)
+    }
+
+    /// Returns the leader epoch of a record. Reads only as deep as the epochs differ.
+    pub(crate) async fn term_at(&self, list: &List, offset: Offset) -> Result<Term, TierError> {
+        let known = |span: Span| {
+            let is_first = span.first_term == span.last_term || span.start == offset;
+            let last = (offset.saturating_add(1) == span.end).then_some(span.last_term);
+            is_first.then_some(span.first_term).or(last)
+        };
+        if let Some(term) = list.span_at(offset).and_then(known) {
+            return Ok(term);
+        }
+        let object = self.object_at(list, offset).await?;
+        if let Some(term) = known(object.span) {
+            return Ok(term);
+        }
+        let footer = self.footer(&object).await?;
+        let block = footer.blocks.iter().find(|it| it.span.end > offset);
+        if let Some(term) = block.and_then(|it| known(it.span)) {
+            return Ok(term);
+        }
+        let (loaded, _) = self.block(&object, offset).await?;
+        loaded
+            .starting_at(offset)
+            .first()
+            .map(|it| it.span.first_term)
+            .ok_or(TierError::NotListed(offset))
+    }
+}

@@ -1,0 +1,37 @@
+//! Why the tier could not be read or written. Clients retry after each of these errors.
+
+use duramen_env::store::StoreError;
+use duramen_raft::tier::Item;
+use duramen_types::Offset;
+
+use crate::error::BrokerError;
+
+/// A failure of the tier.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum TierError {
+    #[error("this node has no object store: start it with --tier URL")]
+    NoStore,
+    #[error("only {found} of {nodes} nodes have reached this store: give all the same --tier")]
+    NotShared { found: usize, nodes: usize },
+    #[error("{key}: {error}")]
+    Store { key: String, error: StoreError },
+    #[error("the object {key} is damaged")]
+    Damaged { key: String },
+    #[error("no object has offset {0}")]
+    NotListed(Offset),
+    #[error("the records are still being loaded")]
+    Loading,
+}
+
+impl TierError {
+    pub(crate) fn damaged(item: &Item) -> Self {
+        Self::Damaged { key: item.key() }
+    }
+}
+
+impl From<TierError> for BrokerError {
+    fn from(error: TierError) -> Self {
+        Self::Tier { reason: error.to_string() }
+    }
+}

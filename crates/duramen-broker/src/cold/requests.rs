@@ -1,0 +1,100 @@
+//! Single requests to the store, each with a deadline.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use duramen_env::Boxed;
+use duramen_env::store::{Store, StoreError};
+use duramen_raft::tier::{Block, Entry, Footer, Item, List, decode_page};
+
+use super::TierError;
+use crate::limits;
+
+/// The verified result of a read.
+#[derive(Clone, Debug)]
+pub(crate) enum Part {
+    Page(Arc<[Item]>),
+    Footer(Arc<Footer>),
+    Block(Arc<[Entry]>),
+}
+
+/// Runs a request that transfers this many bytes.
+pub(crate) async fn in_time<T>(
+    key: &str,
+    bytes: u64,
+    request: Boxed<'_, Result<T, StoreError>>,
+) -> Result<T, TierError> {
+    let time = limits::TIER_REQUEST_TIMEOUT + Duration::from_secs(bytes >> 18);
+    let result = tokio::time::timeout(time, request).await.unwrap_or(Err(StoreError::TimedOut));
+    result.map_err(|error| TierError::Store { key: key.to_owned(), error })
+}
+
+pub(super) fn range_of(item: &Item, block: Option<Block>) -> Range<u64> {
+    block.map_or_else(|| item.index_range(), |it| it.range())
+}
+
+/// Reads a block of an object, or else the footer or the page.
+pub(crate) async fn read(
+    store: &dyn Store,
+    item: &Item,
+    block: Option<Block>,
+) -> Result<Part, TierError> {
+    let (key, range) = (item.key(), range_of(item, block));
+    let bytes = in_time(&key, range.end - range.start, store.get(&key, range)).await?;
+    let part = match block {
+        Some(block) => block.decode(item, &bytes).map(|it| Part::Block(it.into())),
+        None if item.height == 0 => {
+            Footer::decode(item, &bytes).map(|it| Part::Footer(Arc::new(it)))
+        }
+        None => decode_page(item, &bytes).map(|it| Part::Page(it.into())),
+    };
+    part.ok_or(TierError::Damaged { key })
+}
+
+pub(crate) async fn write(
+    store: &dyn Store,
+    key: &str,
+    parts: Vec<Bytes>,
+) -> Result<(), TierError> {
+    let bytes = parts.iter().map(Bytes::len).sum::<usize>() as u64;
+    in_time(key, bytes, store.put(key, parts)).await
+}
+
+/// Returns the keys with a prefix that pass a test.
+pub(crate) async fn keys(
+    store: &dyn Store,
+    prefix: &str,
+    test: super::Test<'_, str>,
+) -> Result<Vec<String>, TierError> {
+    let (mut keys, mut token) = (Vec::new(), None::<String>);
+    loop {
+        let page = in_time(prefix, 0, store.list(prefix, token.as_deref())).await?;
+        keys.extend(page.objects.into_iter().map(|(key, _)| key).filter(|key| test(key.as_str())));
+        token = page.next;
+        if token.is_none() {
+            return Ok(keys);
+        }
+    }
+}
+
+/// Returns all pages and objects that a list keeps, and the errors of unreadable pages.
+pub(crate) async fn walk(store: &dyn Store, list: &List) -> (Vec<Item>, Vec<TierError>) {
+    let (mut waiting, mut found, mut errors) = (list.items.clone(), Vec::new(), Vec::new());
+    while let Some(item) = waiting.pop() {
+        if item.span.end <= list.offsets().start {
+            continue;
+        }
+        found.push(item);
+        if item.height > 0 {
+            match read(store, &item, None).await {
+                Ok(Part::Page(items)) => waiting.extend_from_slice(&items),
+                Ok(_) => errors.push(TierError::damaged(&item)),
+                Err(error) => errors.push(error),
+            }
+        }
+    }
+    found.reverse();
+    (found, errors)
+}

@@ -1,0 +1,33 @@
+//! Limits of tiered storage.
+
+use std::time::Duration;
+
+/// How long a call waits for the store. It is shorter than the timeout of a forwarded call.
+pub const TIER_READ_WAIT: Duration = Duration::from_secs(4);
+
+/// The deadline of a request to the store, besides one second for each 256 KiB that it transfers.
+pub const TIER_REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The pause after a failed request, so that clients cannot flood a store that is in trouble.
+pub const TIER_RETRY: Duration = Duration::from_secs(1);
+
+/// Reads of a node that are under way or wait for memory. Each one needs a connection.
+pub const TIER_LOADS_MAX: usize = 256;
+
+/// How far a sequential reader loads ahead: enough for 640 MiB/s at 50 ms a request.
+pub const TIER_AHEAD_BYTES: u64 = 32 << 20;
+
+/// Objects in this distance that are loaded, if they are small.
+pub const TIER_AHEAD_OBJECTS: usize = 32;
+
+/// How long the cache protects a part that its reader has not fetched yet.
+pub const TIER_UNREAD_KEPT: Duration = Duration::from_secs(3);
+
+/// How often a node looks for uploads and deletions. This needs no request.
+pub const TIER_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Uploads of a node at a time, and also cleanups. A few that hang leave room for the others.
+pub const TIER_JOBS_MAX: usize = 8;
+
+/// The uploads of a node hold the bytes of this many full objects, mostly in mapped segments.
+pub const TIER_UPLOADED_OBJECTS: u64 = 3;
