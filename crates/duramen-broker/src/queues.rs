@@ -5,6 +5,7 @@ mod actor;
 mod admin;
 mod admitted;
 mod background;
+mod backlog;
 mod consumers;
 mod format;
 mod history;

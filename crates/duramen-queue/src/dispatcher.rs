@@ -16,6 +16,7 @@ use crate::error::{QueueError, ReadError};
 use crate::format::Change;
 use crate::ledger::Ledger;
 use crate::ledgers::{Ledgers, to_reference};
+use crate::limits::COLD_INTERVAL;
 use crate::partition::{Now, Partition};
 use crate::policy::Policy;
 use crate::queue::Queue;
@@ -58,6 +59,8 @@ pub struct Dispatcher {
     /// Whether the calls of the last round left no budget for the queues. The next round then
     /// executes no calls.
     are_queues_delayed: bool,
+    /// Definitions with a new queue whose start is being searched in the tier, and when to try again.
+    postponed: Option<(Duration, Definitions)>,
     sender: Sender,
     records: Records,
     /// The attachments and outputs of the entry in flight.
@@ -94,6 +97,7 @@ impl Dispatcher {
             definitions: Some(definitions),
             calls: VecDeque::new(),
             are_queues_delayed: false,
+            postponed: None,
             sender: Sender::new(ledgers.outbox),
             records: Records::new(cache_bytes),
             contents: Vec::new(),
@@ -130,7 +134,11 @@ impl Dispatcher {
             return Some(Duration::ZERO);
         }
         let timer = self.queues.timers.first().map(|(time, _)| *time);
-        timer.into_iter().chain(self.records.wake_at()).min()
+        timer
+            .into_iter()
+            .chain(self.records.wake_at())
+            .chain(self.postponed.as_ref().map(|(time, _)| *time))
+            .min()
     }
 
     /// Returns an offset if a round is also due when the high watermark exceeds it.
@@ -163,9 +171,14 @@ impl Dispatcher {
             open_messages: self.open_messages,
             outbox_bytes: self.sender.outbox.bytes,
             draft: Draft::default(),
+            cold_end: partition.cold_end(),
+            awaits_tier: false,
         };
-        if let Some(definitions) = self.definitions.take() {
-            self.queues.define(&mut round, definitions)?;
+        let postponed = self.postponed.take_if(|(time, _)| *time <= now.monotonic);
+        if let Some(definitions) = self.definitions.take().or(postponed.map(|(_, it)| it)) {
+            self.queues.define(&mut round, definitions.clone())?;
+            self.postponed =
+                round.awaits_tier.then_some((now.monotonic + COLD_INTERVAL, definitions));
         }
         while !self.are_queues_delayed
             && round.has_budget(Phase::Calls)
@@ -235,8 +248,9 @@ impl Queues {
                 self.running.insert(id, Box::new(queue));
                 self.wake(id, round.now.monotonic);
             } else if id > self.newest || (is_current && !self.running.contains_key(&id)) {
+                let Ok(start) = round.locate_cold(policy.start) else { continue };
                 self.newest = self.newest.max(id);
-                self.running.insert(id, Box::new(Queue::begin(round, id, &policy)?));
+                self.running.insert(id, Box::new(Queue::begin(round, id, &policy, start)?));
                 if policy.is_eager() {
                     self.wake(id, round.now.monotonic);
                 }

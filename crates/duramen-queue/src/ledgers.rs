@@ -7,7 +7,7 @@ use duramen_env::planted::{Planted, is_planted};
 use duramen_types::{LedgerEntry, LedgerId, MetadataIndex, Offset};
 
 use crate::error::DecodeError;
-use crate::format::{self, Change, Encoder, LedgerChange, Place, RouteChange};
+use crate::format::{self, AttachmentKind, Change, Encoder, LedgerChange, Place, RouteChange};
 use crate::ledger::Ledger;
 use crate::limits;
 use crate::outbox::Outbox;
@@ -172,6 +172,23 @@ impl Ledgers {
             },
             output: self.outbox.oldest_entry(),
         }
+    }
+
+    /// The first record that some queue has not examined.
+    #[must_use]
+    pub fn frontier(&self) -> Option<Offset> {
+        self.ledgers.values().map(|it| it.frontier).min()
+    }
+
+    /// The first open message from `start` on, and before `end`, that has no copy of its record.
+    #[must_use]
+    pub fn first_uncopied(&self, start: Offset, end: Offset) -> Option<Offset> {
+        let firsts = self.ledgers.values().filter_map(|ledger| {
+            let open = ledger.messages.starting_at(start).map(|(offset, _)| offset);
+            open.take_while(|it| *it < end)
+                .find(|it| ledger.attachments.entry(*it, AttachmentKind::Record).is_none())
+        });
+        firsts.min()
     }
 }
 

@@ -176,3 +176,6 @@ pub(crate) const STATES_BYTES: u64 = 1 << 30;
 
 /// Ended locks whose tokens a leader remembers, for the seconds that a call can be late.
 pub(crate) const ENDED_LOCKS: usize = 4_096;
+
+/// How often a queue checks whether the tier has delivered its records.
+pub const COLD_INTERVAL: Duration = Duration::from_millis(20);

@@ -1,6 +1,7 @@
 //! What a dispatcher needs to know about its partition and the time.
 
 use std::ops::Range;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -30,6 +31,22 @@ pub trait Partition {
     /// # Errors
     /// If the log is damaged.
     fn read(&self, offset: Offset) -> Result<Vec<StoredBatches>, ReadError>;
+
+    /// The records before this offset are only in the tier, or will be after the current trim.
+    fn cold_end(&self) -> Offset {
+        Offset::ZERO
+    }
+
+    /// Whether a record before [`Self::cold_end`] can be read next. Otherwise, starts to load it.
+    fn is_loaded(&self, _offset: Offset) -> bool {
+        true
+    }
+
+    /// Finds the first record that was appended at a time or later, if only the tier has it. Does not
+    /// wait for the tier.
+    fn find_cold(&self, _time: Timestamp) -> Poll<Option<Offset>> {
+        Poll::Ready(None)
+    }
 
     /// Reads the append time of a record.
     ///

@@ -2,6 +2,7 @@
 
 mod carry;
 mod claim;
+mod cold;
 mod dead;
 mod defer;
 mod deliver;
@@ -81,6 +82,8 @@ pub(crate) struct Queue {
     copy_due: Duration,
     /// A client has deleted the records before this offset.
     first_offset: Offset,
+    /// Open messages from here on may have their record only in the tier.
+    uncopied: Option<Offset>,
 }
 
 /// Why a call failed.
@@ -114,6 +117,7 @@ impl Queue {
             job_due: now.monotonic,
             copy_due: now.monotonic,
             first_offset: Offset::ZERO,
+            uncopied: Some(Offset::ZERO),
         }
     }
 
@@ -122,8 +126,9 @@ impl Queue {
         round: &mut Round<'_>,
         id: LedgerId,
         policy: &Arc<Policy>,
+        start: Start,
     ) -> Result<Self, ReadError> {
-        let origin = Origin { offset: round.resolve(policy.start)?, ..Origin::default() };
+        let origin = Origin { offset: round.resolve(start)?, ..Origin::default() };
         let mut queue = Self::new(id, Ledger::default(), policy, round.now);
         queue.write(round, LedgerChange::Begin(origin));
         Ok(queue)
@@ -158,7 +163,8 @@ impl Queue {
         call: Call,
     ) -> Result<(), ReadError> {
         self.skip_trimmed(round);
-        match self.answer(round, ticket, call) {
+        round.awaits_tier = false;
+        match self.prepare_cold(round, call).and_then(|call| self.answer(round, ticket, call)) {
             Ok(Some(reply)) => round.reply(ticket, reply),
             Ok(None) => {}
             Err(CallError::Rejected(error)) => round.draft.replies.push((ticket, Err(error))),
@@ -191,7 +197,14 @@ impl Queue {
             }
             Call::Discard { claimant, offsets } => self.discard(round, claimant, &offsets),
             Call::Leave(worker) => self.leave(round, &worker),
-            Call::Purge(before) => self.purge(round, before)?,
+            Call::Purge(before) => match self.purge(round, before)? {
+                Reply::Purged { removed: 0, next: Some(end) }
+                    if before.is_some() && round.awaits_tier =>
+                {
+                    return Err(QueueError::Examining(end).into());
+                }
+                reply => reply,
+            },
             Call::Room => {
                 self.enforce_limits(round)?;
                 Reply::Room(self.room(round))
@@ -260,6 +273,10 @@ impl Queue {
     pub(crate) fn step(&mut self, round: &mut Round<'_>) -> Result<Option<Duration>, ReadError> {
         self.skip_trimmed(round);
         self.end_deleted(round);
+        round.awaits_tier = false;
+        if !self.copy_inherited(round)? {
+            return Ok(Some(round.now.monotonic + limits::COLD_INTERVAL));
+        }
         self.expire_leases(round);
         self.expire_locks(round);
         self.copy_dead_letters(round)?;
@@ -282,6 +299,7 @@ impl Queue {
             self.expiry_due(round),
             self.claims.due(),
             self.sessions_due(round),
+            round.awaits_tier.then(|| round.now.monotonic + limits::COLD_INTERVAL),
         ];
         Ok(times.into_iter().flatten().min())
     }
@@ -380,6 +398,7 @@ impl Queue {
     fn record(&self, round: &mut Round<'_>, offset: Offset) -> Result<Found, ReadError> {
         match self.attachment(round, offset, AttachmentKind::Record)? {
             Some(Attachment::Record(stored)) => Ok(Found::Record(stored)),
+            _ if offset < round.cold_end && self.is_too_large(offset) => Ok(Found::TooLarge),
             _ => round.records.record(round.partition, offset),
         }
     }

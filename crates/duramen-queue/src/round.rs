@@ -1,6 +1,7 @@
 //! One round of a dispatcher: collects the changes for its entry, and limits its work.
 
 use std::ops::Range;
+use std::task::Poll;
 
 use duramen_record::PlainRecord;
 use duramen_types::{LedgerId, Offset, TopicPartition};
@@ -36,6 +37,10 @@ pub(crate) struct Round<'a> {
     /// Size of the unsent outputs, including those of this round.
     pub(crate) outbox_bytes: u64,
     pub(crate) draft: Draft,
+    /// See [`Partition::cold_end`].
+    pub(crate) cold_end: Offset,
+    /// Whether the current queue has missed a record that is being loaded from the tier.
+    pub(crate) awaits_tier: bool,
 }
 
 /// The results of a round so far.
@@ -51,6 +56,27 @@ pub(crate) struct Draft {
 }
 
 impl Round<'_> {
+    /// Whether a record can be read without waiting for the tier.
+    pub(crate) fn is_loaded(&mut self, offset: Offset) -> bool {
+        let is_loaded = offset >= self.cold_end
+            || offset < self.offsets.start
+            || self.partition.is_loaded(offset);
+        self.awaits_tier |= !is_loaded;
+        is_loaded
+    }
+
+    /// Replaces a time in the tier with its offset. Fails while the search is under way.
+    pub(crate) fn locate_cold(&mut self, start: Start) -> Result<Start, QueueError> {
+        let Start::Time(time) = start else { return Ok(start) };
+        match self.partition.find_cold(time) {
+            Poll::Ready(found) => Ok(found.map_or(start, Start::Offset)),
+            Poll::Pending => {
+                self.awaits_tier = true;
+                Err(QueueError::Examining(self.cold_end))
+            }
+        }
+    }
+
     pub(crate) const fn has_budget(&self, phase: Phase) -> bool {
         self.draft.work + (self.records.loaded_bytes >> 10) < phase as usize * limits::PHASE_WORK
     }

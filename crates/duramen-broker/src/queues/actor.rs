@@ -115,6 +115,8 @@ impl Queues {
             id,
             topic: found.topic.name.clone(),
             next_start: ReplicaQueues::of(&handle).next_start.clone(),
+            next_local_start: ReplicaQueues::of(&handle).next_local_start.clone(),
+            block: Mutex::default(),
             started: Instant::now(),
             workers: Mutex::default(),
             is_full: Arc::clone(&WriteQueue::of(&handle).is_queue_full),
@@ -179,6 +181,7 @@ impl Actor {
             let decisions;
             (decisions, dispatcher) =
                 self.view.queues.rounds.reserve().await.run("queue-round", deciding).await;
+            *lock(&self.view.block) = None;
             let mut decisions = decisions.map_err(unreadable)?;
             if let Some(entry) = decisions.entry.take() {
                 if is_planted(Planted::SendBeforeCommit) {
@@ -213,7 +216,13 @@ impl Actor {
         view.update(&mut self.parsed)?;
         let reading = move || view.checked(view.group.read_next_start_offset());
         let next_start = local.env.tasks.blocking("queue-start", reading).await;
-        self.view.next_start.raise(next_start.map_err(unreadable)?.unwrap_or_default());
+        let next_start = next_start.map_err(unreadable)?.unwrap_or_default();
+        let tier = self.view.group.progress().borrow().tier();
+        if tier.start < next_start && next_start <= tier.end {
+            self.view.next_local_start.raise(next_start);
+        } else {
+            self.view.next_start.raise(next_start);
+        }
         let cache_bytes = Arc::clone(&self.view.queues.shared.cache_bytes);
         Ok(Box::new(Dispatcher::new(ledgers, self.parsed.definitions.clone(), cache_bytes)))
     }

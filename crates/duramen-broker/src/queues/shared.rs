@@ -56,6 +56,8 @@ impl NodeQueues {
 pub(crate) struct ReplicaQueues {
     pub(super) actor: Mutex<Option<ActorHandle>>,
     pub(crate) next_start: NextStart,
+    /// Like `next_start`, for a trim whose records stay in the tier.
+    pub(crate) next_local_start: NextStart,
 }
 
 impl ReplicaQueues {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,6 +26,7 @@ use super::Queues;
 use super::shared::NextStart;
 use crate::access::authorize::{Caller, Operation, Resource};
 use crate::access::serving_node::ServingNode;
+use crate::cold::Loaded;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::log::publish::destination;
@@ -37,6 +39,9 @@ pub(super) struct View {
     pub(super) id: TopicPartition,
     pub(super) topic: String,
     pub(super) next_start: NextStart,
+    pub(super) next_local_start: NextStart,
+    /// The block of the tier that the current round reads.
+    pub(super) block: Mutex<Option<Loaded>>,
     /// Makes the partition reject producers.
     pub(super) is_full: Arc<AtomicBool>,
     /// The zero of the dispatcher's monotonic clock.
@@ -143,11 +148,33 @@ impl Partition for View {
     }
 
     fn read(&self, offset: Offset) -> Result<Vec<StoredBatches>, ReadError> {
-        self.checked(self.group.read_for_queue(offset))
+        let read = self.group.read_for_queue(offset);
+        if self.group.has_left_disk(offset)
+            && offset >= self.offsets().start.max(self.local.first_offset(self.id))
+        {
+            return self.read_cold(offset);
+        }
+        self.checked(read)
+    }
+
+    fn cold_end(&self) -> Offset {
+        let now = *self.group.progress().borrow();
+        let local_start = now.is_cold(now.log_start_offset).then_some(now.local_start_offset);
+        self.next_local_start.get().max(local_start.unwrap_or_default())
+    }
+
+    fn is_loaded(&self, offset: Offset) -> bool {
+        !self.group.has_left_disk(offset) || self.cold_block(offset).is_some()
+    }
+
+    fn find_cold(&self, time: Timestamp) -> Poll<Option<Offset>> {
+        self.search_tier(time)
     }
 
     fn append_time(&self, offset: Offset) -> Result<Option<Timestamp>, ReadError> {
-        self.checked(self.group.read_append_time(offset))
+        Ok(self
+            .checked(self.group.read_append_time(offset))?
+            .or_else(|| self.cold_append_time(offset)))
     }
 
     fn read_entry(&self, entry: LedgerEntry) -> Result<Option<Bytes>, ReadError> {

@@ -1,5 +1,5 @@
 //! Prepares a queue for a new log start. Open messages before it are copied into new entries.
-//! Records that the queue has not examined are skipped and counted.
+//! Records that the queue has not examined are skipped and counted, unless the tier has them.
 
 use duramen_env::planted::{Planted, is_planted};
 use duramen_types::Offset;
@@ -18,7 +18,10 @@ impl Queue {
         round: &mut Round<'_>,
         carry: Carry,
     ) -> Result<Option<Offset>, ReadError> {
-        round.offsets.start = round.offsets.start.max(carry.start_offset).min(round.offsets.end);
+        if carry.start_offset > round.cold_end {
+            round.offsets.start =
+                round.offsets.start.max(carry.start_offset).min(round.offsets.end);
+        }
         self.skip_trimmed(round);
         let offsets = self.ledger.messages.starting_at(carry.from).map(|(offset, _)| offset);
         for offset in offsets.take_while(|offset| *offset < carry.start_offset) {

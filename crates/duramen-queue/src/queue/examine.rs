@@ -6,8 +6,9 @@ use super::duplicates::Duplicates;
 use super::ready::Facts;
 use super::{CallError, Queue};
 use crate::error::{QueueError, ReadError};
-use crate::format::{DeadCause, End, LedgerChange, Message, State, StoredRecord};
+use crate::format::{Attachment, DeadCause, End, LedgerChange, Message, State, StoredRecord};
 use crate::partition::{Now, first_appended_since};
+use crate::policy::Start;
 use crate::records::Found;
 use crate::round::{Phase, Round};
 use crate::{headers, limits};
@@ -20,15 +21,17 @@ impl Queue {
         is_needed: impl Fn(&Self, Offset) -> bool,
     ) -> Result<(), ReadError> {
         let mut next = self.ledger.frontier;
-        if next >= round.offsets.end || !is_needed(self, next) {
+        if next >= round.offsets.end || !is_needed(self, next) || !round.is_loaded(next) {
             return Ok(());
         }
-        // If this does not finish, the round has no budget left for the loop.
+        // If this does not finish, the round has no budget left for the loop, or awaits the tier.
         self.read_duplicate_window(round)?;
         while next < round.offsets.end
             && round.has_budget(Phase::Prepare)
             && self.has_room(round)
             && is_needed(self, next)
+            && !round.awaits_tier
+            && round.is_loaded(next)
         {
             self.examine_one(round, next)?;
             next = self.pass_removed(round, next);
@@ -93,6 +96,9 @@ impl Queue {
                 } else {
                     self.set(round, offset, message);
                 }
+                if offset < round.cold_end && self.message(offset).is_some() {
+                    round.attach(self.id, offset, Attachment::Record(stored));
+                }
             }
         }
         Ok(())
@@ -128,7 +134,7 @@ impl Queue {
 
     /// Whether the queue can examine another record.
     pub(super) fn has_backlog(&self, round: &Round<'_>) -> bool {
-        self.ledger.frontier < round.offsets.end && self.has_room(round)
+        self.ledger.frontier < round.offsets.end && self.has_room(round) && !round.awaits_tier
     }
 
     /// Whether deliveries must wait, because an unread record may come first.
@@ -140,7 +146,7 @@ impl Queue {
     pub(super) fn read_ahead(&mut self, round: &mut Round<'_>) -> Result<(), ReadError> {
         self.examine(round, |_, _| true)?;
         let is_behind = self.policy.priority_max > 0
-            && (self.index.unread.is_some() || self.has_backlog(round));
+            && (self.index.unread.is_some() || self.has_backlog(round) || round.awaits_tier);
         self.behind_since = is_behind.then(|| self.behind_since.unwrap_or(round.now.monotonic));
         Ok(())
     }
@@ -156,12 +162,22 @@ impl Queue {
             None => {
                 let time = round.partition.append_time(frontier)?.unwrap_or(round.now.time);
                 let since = time.saturating_add_millis(-window_ms);
-                let next = first_appended_since(round.partition, first..frontier, since)?;
+                let start = Start::Time(since);
+                let is_cold = first < round.cold_end.min(frontier);
+                let located = if is_cold { round.locate_cold(start) } else { Ok(start) };
+                let next = match located {
+                    Ok(Start::Offset(offset)) => offset.min(frontier),
+                    Ok(_) => first_appended_since(round.partition, first..frontier, since)?,
+                    Err(_) => return Ok(()),
+                };
                 self.duplicates.insert(Duplicates::new(window_ms, self.policy.restored_until, next))
             }
         };
         duplicates.next = duplicates.next.max(first);
-        while duplicates.next < frontier && round.has_budget(Phase::Prepare) {
+        while duplicates.next < frontier
+            && round.has_budget(Phase::Prepare)
+            && round.is_loaded(duplicates.next)
+        {
             if let Found::Record(stored) = round.records.record(round.partition, duplicates.next)?
                 && round.matches(&self.policy.filter, &stored.record)
             {

@@ -54,6 +54,10 @@ impl Queue {
         while round.has_budget(Phase::Prepare) {
             let unexamined = self.has_backlog(round).then_some(self.ledger.frontier);
             let Some(offset) = self.index.ready.oldest().or(unexamined) else { break };
+            let is_known = self.front.is_some_and(|(front, _)| front == offset);
+            if unexamined == Some(offset) && !is_known && !round.is_loaded(offset) {
+                break;
+            }
             let lifetime = self.read_front(round, offset)?;
             let is_over = self.is_over(offset, lifetime, round.now);
             match self.message(offset) {

@@ -8,7 +8,7 @@ use duramen_types::{Offset, Timestamp};
 use super::keys::Role;
 use super::{CallError, Queue};
 use crate::call::Peek;
-use crate::error::ReadError;
+use crate::error::{QueueError, ReadError};
 use crate::filter::Filter;
 use crate::format::{End, Message, State};
 use crate::limits;
@@ -70,7 +70,8 @@ impl Queue {
         round: &mut Round<'_>,
         offset: Offset,
     ) -> Result<Option<Timestamp>, ReadError> {
-        if offset >= round.offsets.start {
+        let is_copied = offset < round.cold_end.min(self.ledger.frontier);
+        if offset >= round.offsets.start && !is_copied {
             return round.partition.append_time(offset);
         }
         match self.record(round, offset)? {
@@ -92,6 +93,12 @@ impl Queue {
         let (mut messages, mut bytes) = (Vec::new(), 0);
         for offset in open.chain(backlog) {
             if messages.len() == count || !round.has_budget(Phase::Prepare) {
+                return Ok(Page { messages, next: Some(offset) });
+            }
+            if offset >= self.ledger.frontier && !round.is_loaded(offset) {
+                if offset == peek.from {
+                    return Err(QueueError::Examining(offset).into());
+                }
                 return Ok(Page { messages, next: Some(offset) });
             }
             round.spend(1);

@@ -75,6 +75,9 @@ impl Queue {
                 self.end(round, offset, End::Canceled);
                 removed += 1;
             } else if self.ledger.frontier < before && self.has_room(round) {
+                if round.awaits_tier {
+                    break;
+                }
                 self.examine(round, |_, next| next < before)?;
             } else {
                 return Ok(Reply::Purged { removed, next: None });

@@ -114,8 +114,11 @@ impl Queue {
             self.examine(round, |_, _| true)?;
             self.fulfill_wishes(round)?;
         }
-        let grace =
-            if round.has_budget(Phase::Prepare) { Duration::ZERO } else { limits::EXAMINE_GRACE };
+        let grace = if round.has_budget(Phase::Prepare) && !round.awaits_tier {
+            Duration::ZERO
+        } else {
+            limits::EXAMINE_GRACE
+        };
         let now = round.now.monotonic;
         let late =
             self.session_waiters.extract_if(.., |it| now >= it.deadline.saturating_add(grace));
@@ -272,9 +275,14 @@ impl Queue {
         };
         let more_room = (self.ledger.frontier < round.offsets.end)
             .then_some(round.now.monotonic + ROOM_INTERVAL);
-        [Some(deadline), self.locks.due(), self.promotion_due(round), more_room]
-            .into_iter()
-            .flatten()
-            .min()
+        [
+            Some(deadline).filter(|_| !round.awaits_tier),
+            self.locks.due(),
+            self.promotion_due(round),
+            more_room,
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 }

@@ -106,7 +106,7 @@ impl Queue {
         self.promote_due(round);
         self.examine(round, |_, _| true)?;
         self.find_keys(round)?;
-        if !round.has_budget(Phase::Prepare) {
+        if !round.has_budget(Phase::Prepare) || round.awaits_tier {
             return Err(QueueError::Examining(round.offsets.end).into());
         }
         let mut names = Vec::new();

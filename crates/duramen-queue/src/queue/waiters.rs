@@ -110,7 +110,11 @@ impl Queue {
         if self.waiters.len() < count {
             return Ok(true);
         }
-        let grace = if self.is_behind(round) { limits::EXAMINE_GRACE } else { Duration::ZERO };
+        let grace = if self.is_behind(round) || round.awaits_tier {
+            limits::EXAMINE_GRACE
+        } else {
+            Duration::ZERO
+        };
         for waiter in std::mem::take(&mut self.waiters) {
             if waiter.demand.is_none() && unclaimed > 0 {
                 unclaimed -= 1;
@@ -191,7 +195,8 @@ impl Queue {
         let has_watcher = self.waiters.iter().any(|waiter| waiter.demand.is_none());
         let is_full = round.open_messages >= limits::PARTITION_OPEN_MESSAGES_MAX;
         let times = [
-            Some(deadline),
+            // The queue checks the tier in short intervals, and the deadline may have passed.
+            Some(deadline).filter(|_| !round.awaits_tier),
             self.is_behind(round).then_some(now),
             (deliverable > 0 && has_watcher).then_some(now + NOTIFY_INTERVAL),
             is_full.then_some(now + ROOM_INTERVAL),
