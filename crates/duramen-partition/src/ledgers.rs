@@ -134,13 +134,25 @@ impl<R: ReplicatedLog> Partition<'_, R> {
     /// Shortens a trim for the sake of queues. Returns `None` if no segment can be trimmed.
     #[must_use]
     pub fn limit_trim(&self, target: TrimTarget, hold: Hold) -> Option<QueueTrim> {
+        self.limit_tiered_trim(target, hold, false)
+    }
+
+    /// Like [`Self::limit_trim`]. If the tier keeps the backlog, only open messages hold segments.
+    #[must_use]
+    pub fn limit_tiered_trim(
+        &self,
+        target: TrimTarget,
+        hold: Hold,
+        keeps_backlog: bool,
+    ) -> Option<QueueTrim> {
         let log_start = self.replica.log().start().base_offset;
         let stable = self.replica.progress().last_stable_offset;
         let (needed, open) = self.with_ledgers(|it| (it.needed(log_start), it.open_messages()));
         let mut segments = self.replica.log().segments();
         // A queue can neither examine nor copy the records of an open transaction.
         segments.retain(|segment| needed.record.is_none() || segment.end_offset <= stable);
-        let trim = limit_trim(&segments, target, needed, hold)?;
+        let record = if keeps_backlog { needed.open_record } else { needed.record };
+        let trim = limit_trim(&segments, target, Needed { record, ..needed }, hold)?;
         // Each trim writes all ledgers twice, so it must free something in return.
         (trim.target.bytes >= 8 * open as u64).then_some(trim)
     }

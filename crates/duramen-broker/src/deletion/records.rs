@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use duramen_metadata::{CompactionConfig, Queue, State, TopicConfig};
+use duramen_metadata::{CompactionConfig, Queue, State, TierConfig, TopicConfig};
 use duramen_node::OpenReplica;
 use duramen_raft::{CompactionPlan, ProposeError, RaftGroup, TrimTarget};
 use duramen_types::{LedgerId, LogIndex, Term, TopicId, TopicPartition};
@@ -14,6 +14,7 @@ pub(crate) struct Trim {
     pub(crate) id: TopicPartition,
     pub(crate) handle: Arc<OpenReplica>,
     pub(crate) config: TopicConfig,
+    pub(crate) tier: Option<TierConfig>,
     /// The first index that retention keeps. Queues may need earlier ones.
     pub(crate) bound: LogIndex,
 }
@@ -29,7 +30,9 @@ impl Trim {
 
 impl Deletion for Trim {
     fn is_allowed(&self, state: &State) -> bool {
-        state.topic_by_id(self.id.topic).is_some_and(|topic| topic.config() == self.config)
+        state.topic_by_id(self.id.topic).is_some_and(|topic| {
+            topic.config() == self.config && TierConfig::of(&topic.settings) == self.tier
+        })
     }
 }
 

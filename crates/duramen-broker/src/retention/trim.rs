@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use duramen_log::SegmentInfo;
-use duramen_metadata::Queue;
+use duramen_metadata::{Queue, TierConfig};
 use duramen_node::{OpenReplica, Scan, with_causes};
 use duramen_queue::{Call, Carry, Ledgers, Reply};
 use duramen_raft::{DiskRoom, Expiry, Hold, ProposeError, QueueTrim, RaftGroup, TrimTarget};
@@ -22,6 +22,7 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::time::Instant;
 
+use super::tiered;
 use crate::access::serving_node::ServingNode;
 use crate::deletion::{Confirmed, Deletion as _, Trim, confirm};
 use crate::error::BrokerError;
@@ -104,18 +105,26 @@ pub(super) async fn run(queues: &Queues, local: &Arc<ServingNode>) {
 /// copy of the metadata.
 fn plan(local: &ServingNode, id: TopicPartition, handle: Arc<OpenReplica>) -> Option<Trim> {
     let group = &handle.group;
-    let (config, first_offset) = {
+    let (config, tier, first_offset) = {
         let state = local.metadata().state();
         let topic =
             state.topic_by_id(id.topic).filter(|it| !it.is_internal() && !it.is_restoring())?;
-        (topic.config(), topic.partition(id.partition)?.first_offset)
+        (
+            topic.config(),
+            TierConfig::of(&topic.settings),
+            topic.partition(id.partition)?.first_offset,
+        )
     };
     let now = local.host.time().confirmed();
-    let expiry = now.zip(config.retention_ms).map(|(now, ms)| {
-        let ms = i64::try_from(ms).unwrap_or(i64::MAX);
-        Expiry { now, before: now.saturating_add_millis(-ms) }
-    });
-    if let Some(expiry) = expiry
+    let expiry_after = |ms: Option<u64>| {
+        now.zip(ms).map(|(now, ms)| {
+            let ms = i64::try_from(ms).unwrap_or(i64::MAX);
+            Expiry { now, before: now.saturating_add_millis(-ms) }
+        })
+    };
+    let expiry = expiry_after(config.retention_ms);
+    let local_expiry = expiry_after(tier.and_then(|it| it.local_retention_ms));
+    if let Some(expiry) = local_expiry.or(expiry)
         && let Err(error) = group.roll_if_older(expiry.before)
     {
         tracing::debug!(partition = %id, %error, "could not roll a segment for retention");
@@ -126,9 +135,13 @@ fn plan(local: &ServingNode, id: TopicPartition, handle: Arc<OpenReplica>) -> Op
     }
     let deleted = deleted_target(&group.segments(), first_offset);
     let targets = group.trim_target(expiry, config.retention_bytes).into_iter().chain(deleted);
-    let bound = targets.map(|target| target.index).max();
+    let mut bound = targets.map(|target| target.index).max();
+    if let Some(tier) = tier {
+        let target = group.trim_target(local_expiry, tier.local_retention_bytes);
+        bound = tiered::bound(group, bound, target.map(|it| it.index), first_offset);
+    }
     let bound = bound.or(group.is_ahead_of_time().then_some(LogIndex::ZERO))?;
-    let trim = Trim { id, handle, config, bound };
+    let trim = Trim { id, handle, config, tier, bound };
     (local_trim(local, &trim).is_some() || replicated_trim(local, &trim).is_some()).then_some(trim)
 }
 
@@ -157,6 +170,9 @@ fn replicated_trim(local: &ServingNode, trim: &Trim) -> Option<(QueueTrim, Term)
         return Some((QueueTrim::default(), term));
     }
     let hold = Hold { bytes: trim.config.hold_bytes, may_copy: may_copy(local, group) };
+    if trim.tier.is_some() {
+        return Some((group.limit_tiered_trim(trim.target(), Hold { bytes: 0, ..hold })?, term));
+    }
     Some((group.limit_trim(trim.target(), hold)?, term))
 }
 
@@ -224,7 +240,7 @@ async fn execute(
 }
 
 /// Returns when no queue of the partition needs anything before the new log start. The queues skip
-/// the records before it that they have not examined.
+/// the records before it that they have not examined, unless the tier has them.
 async fn prepare_queues(
     queues: &Queues,
     local: &Arc<ServingNode>,
@@ -232,8 +248,13 @@ async fn prepare_queues(
     carry: Carry,
 ) -> Result<(), TrimError> {
     let group = &trim.handle.group;
-    // A queue that is created from now on begins after the new start.
-    ReplicaQueues::of(&trim.handle).next_start.raise(carry.start_offset);
+    if trim.tier.is_some() && carry.start_offset <= group.uploaded_end() {
+        // From now on, the queues copy the earlier records that they open.
+        ReplicaQueues::of(&trim.handle).next_local_start.raise(carry.start_offset);
+    } else {
+        // A queue that is created from now on begins after the new start.
+        ReplicaQueues::of(&trim.handle).next_start.raise(carry.start_offset);
+    }
     let known = group.with_ledgers(Ledgers::metadata_index);
     local.metadata().wait_for(known).await.map_err(TrimError::CatchUp)?;
     let had_room = may_copy(local, group);

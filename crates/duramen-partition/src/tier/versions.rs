@@ -52,6 +52,15 @@ impl Versions {
 }
 
 impl<R: ReplicatedLog> Partition<'_, R> {
+    /// Returns how far the log may be trimmed without losing records: to the applied end of the tier,
+    /// unless an appended entry switches the tier off.
+    #[must_use]
+    pub fn uploaded_end(&self) -> Offset {
+        let applied = self.tier();
+        let latest = self.replica.with_state(|state| state.tier.latest().map(|it| it.generation));
+        applied.filter(|it| Some(it.generation) == latest).map_or(Offset::ZERO, |it| it.end)
+    }
+
     /// Returns the applied list of the tier, or `None` if the partition has never had one.
     #[must_use]
     pub fn tier(&self) -> Option<Arc<List>> {

@@ -209,6 +209,18 @@ impl RaftGroup {
         offset < tier_end && offset < self.local_start_offset()
     }
 
+    /// See [`Partition::uploaded_end`].
+    #[must_use]
+    pub fn uploaded_end(&self) -> Offset {
+        self.partition().uploaded_end()
+    }
+
+    /// Like [`Self::limit_trim`], for a trim that deletes no backlog.
+    #[must_use]
+    pub fn limit_tiered_trim(&self, target: TrimTarget, hold: Hold) -> Option<QueueTrim> {
+        self.partition().limit_tiered_trim(target, hold, true)
+    }
+
     /// See [`Partition::read_object`].
     pub fn read_object(&self, start: Offset, bytes: u64) -> Result<Option<NewObject>, LogError> {
         self.partition().read_object(start, bytes)

@@ -1,0 +1,62 @@
+//! How far the log of a tiered partition may be trimmed.
+
+use duramen_env::planted::{Planted, is_planted};
+use duramen_log::SegmentInfo;
+use duramen_queue::Ledgers;
+use duramen_raft::RaftGroup;
+use duramen_types::{LogIndex, Offset};
+
+/// Returns the first index to keep. `total` and `local` are the bounds of both retentions. A client has
+/// deleted the records before `first_offset`.
+pub(super) fn bound(
+    group: &RaftGroup,
+    total: Option<LogIndex>,
+    local: Option<LogIndex>,
+    first_offset: Offset,
+) -> Option<LogIndex> {
+    let any = total.max(local)?;
+    if is_planted(Planted::TrimBeforeUpload) {
+        return Some(any);
+    }
+    let segments = group.segments();
+    let backlog = group.with_ledgers(Ledgers::frontier).map(|it| it.max(first_offset));
+    let expired =
+        total.and_then(|total| before(&segments, total, backlog.unwrap_or(Offset::new(u64::MAX))));
+    before(&segments, any, group.uploaded_end()).max(expired)
+}
+
+/// Returns the end of the last segment that lies before an index and before an offset.
+fn before(segments: &[SegmentInfo], index: LogIndex, offset: Offset) -> Option<LogIndex> {
+    let last =
+        segments.iter().rfind(|it| it.sealed && it.last_index < index && it.end_offset <= offset);
+    last.map(|it| it.last_index.next())
+}
+
+#[cfg(test)]
+mod tests {
+    use duramen_types::Timestamp;
+
+    use super::*;
+
+    #[test]
+    fn partly_uploaded_segment_stays() {
+        let segments = [0, 1, 2].map(|at| SegmentInfo {
+            first_index: LogIndex::new(at),
+            last_index: LogIndex::new(at),
+            base_offset: Offset::new(10 * at),
+            end_offset: Offset::new(10 * at + 10),
+            bytes: 1,
+            first_append_time: Timestamp::EPOCH,
+            last_append_time: Timestamp::EPOCH,
+            max_timestamp: Timestamp::EPOCH,
+            sealed: true,
+        });
+        let end = |index, offset| {
+            before(&segments, LogIndex::new(index), Offset::new(offset)).map(LogIndex::get)
+        };
+        assert_eq!(
+            [end(3, 9), end(3, 29), end(3, 30), end(1, 30)],
+            [None, Some(2), Some(3), Some(1)]
+        );
+    }
+}
