@@ -26,6 +26,7 @@ use crate::log::Log;
 use crate::options::StartOptions;
 use crate::queues::Queues;
 use crate::schemas::Schemas;
+use crate::tier::Tier;
 use crate::topics::Topics;
 use crate::transactions::Transactions;
 use crate::users::Users;
@@ -100,6 +101,12 @@ impl Broker {
     #[must_use]
     pub fn backup(&self) -> &Backup {
         &self.features.backup
+    }
+
+    /// The uploads and lists of tiered topics.
+    #[must_use]
+    pub fn tier(&self) -> &Tier {
+        &self.features.tier
     }
 
     /// Users, API keys, ACLs and quotas.

@@ -12,8 +12,10 @@
 //! `docs/internals/design/deletion.md` lists all deletions.
 
 mod confirmed;
+mod objects;
 mod records;
 
 pub(crate) use self::confirmed::confirm;
 pub use self::confirmed::{Confirmed, Deletion};
+pub(crate) use self::objects::{DeletedTopic, TierTrim};
 pub(crate) use self::records::{Compaction, CompactionSettings, Trim};

@@ -18,6 +18,7 @@ use crate::features::Features;
 use crate::forward::format;
 use crate::groups::shard::ShardCopy;
 use crate::queues::shared::ReplicaQueues;
+use crate::tier::ReplicaTier;
 
 /// The features, on a node that has opened its metadata.
 pub(crate) struct Dispatch {
@@ -33,6 +34,7 @@ impl Services for Dispatch {
                 biased;
                 () = features.retention.run(local) => {}
                 () = features.queues.run(local) => {}
+                () = Box::pin(features.tier.run(local)) => {}
                 () = Box::pin(features.transactions.run(local)) => {}
                 () = features.admin.run(local) => {}
             }
@@ -64,8 +66,11 @@ impl NewReplica for Opening<'_> {
 
     fn attach(self: Box<Self>, group: &Arc<RaftGroup>) -> Attachments {
         let Dispatch { features, local } = self.dispatch;
-        let mut all: Vec<Box<dyn Any + Send + Sync>> =
-            vec![Box::new(features.log.write_queue(group)), Box::new(ReplicaQueues::default())];
+        let mut all: Vec<Box<dyn Any + Send + Sync>> = vec![
+            Box::new(features.log.write_queue(group)),
+            Box::new(ReplicaQueues::default()),
+            Box::new(ReplicaTier::default()),
+        ];
         if let Some(copy) = self.shard {
             all.push(Box::new(features.groups.start_shard(local, self.partition, group, copy)));
         }

@@ -14,6 +14,7 @@ use crate::options::StartOptions;
 use crate::queues::Queues;
 use crate::retention::Retention;
 use crate::schemas::Schemas;
+use crate::tier::Tier;
 use crate::topics::Topics;
 use crate::transactions::Transactions;
 use crate::users::Users;
@@ -31,6 +32,7 @@ pub(crate) struct Features {
     pub(crate) schemas: Schemas,
     pub(crate) backup: Backup,
     pub(crate) retention: Retention,
+    pub(crate) tier: Tier,
     pub(crate) admin: Admin,
     pub(crate) housekeeping: Housekeeping,
 }
@@ -49,6 +51,7 @@ impl Features {
             schemas: Schemas::new(gate(), Arc::clone(&log)),
             backup: Backup::new(gate(), Arc::clone(&log), Arc::clone(&users), Arc::clone(&topics)),
             retention: Retention::new(queues.clone(), options.compaction_bytes_per_second),
+            tier: Tier::new(gate(), options.tier.clone(), cold),
             admin: Admin::new(gate(), Arc::clone(&log)),
             housekeeping: Housekeeping::new(gate()),
             exchanges: Exchanges::new(gate()),

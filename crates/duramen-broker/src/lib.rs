@@ -29,6 +29,7 @@ pub mod recovery;
 mod retention;
 mod schemas;
 mod series;
+mod tier;
 mod topics;
 mod transactions;
 mod users;
@@ -92,6 +93,7 @@ pub use queues::{
 };
 pub use schemas::{SchemaError, SchemaReader, Schemas};
 pub use series::Samples;
+pub use tier::{Tier, TierStatus};
 pub use topics::replacement::{ReplacementDescription, ReplacementState};
 pub use topics::routes::{ClusterRoutes, PartitionRoute, TopicRoutes};
 pub use topics::{ConfigValue, PartitionDescription, TopicDescription, Topics};

@@ -14,13 +14,15 @@ const CONFIRMED: &str = "duramen-broker/src/deletion/records.rs";
 const SURVIVOR: &str = "duramen-broker/src/recovery/survivor.rs";
 
 /// Each call, and the files below `crates/` that may contain it.
-const CALLS: [(&str, &[&str]); 10] = [
+const CALLS: [(&str, &[&str]); 12] = [
     // A restore trims only the offsets that it has skipped.
     ("propose_log_start", &[CONFIRMED, "duramen-broker/src/backup/restore.rs"]),
     ("trim_locally", &[CONFIRMED]),
     ("commit_compaction", &[CONFIRMED]),
     ("Proposal::LogStart", &[]),
     ("Proposal::Compact", &[]),
+    ("Proposal::Tier", &[]),
+    ("commit_tier", &["duramen-broker/src/deletion/objects.rs", "duramen-broker/src/tier/job.rs"]),
     ("trigger_purge", &[]),
     // The removal of a replica from the metadata is final.
     (

@@ -1,0 +1,49 @@
+//! Uploads the records of tiered topics, and deletes their objects. The folder `cold` reads them.
+
+mod bucket;
+mod cleanup;
+mod deleted_topics;
+mod job;
+mod schedule;
+mod status;
+mod upload;
+
+use std::sync::Arc;
+
+use self::bucket::Bucket;
+pub(crate) use self::job::ReplicaTier;
+pub use self::status::TierStatus;
+use crate::access::gate::Gate;
+use crate::access::serving_node::ServingNode;
+use crate::cold::Cold;
+use crate::options::TierOptions;
+
+/// Moves the records of the partitions that this node leads to the object store.
+#[derive(Debug)]
+pub struct Tier {
+    gate: Arc<Gate>,
+    bucket: Option<Arc<Bucket>>,
+}
+
+impl Tier {
+    pub(crate) fn new(gate: Arc<Gate>, options: Option<TierOptions>, cold: Cold) -> Self {
+        Self { gate, bucket: options.map(|options| Arc::new(Bucket::new(options, cold))) }
+    }
+
+    /// The options of this node's store, if it has one.
+    #[must_use]
+    pub fn options(&self) -> Option<&TierOptions> {
+        self.bucket.as_ref().map(|it| &it.options)
+    }
+
+    /// Uploads and deletes. Never returns.
+    pub(crate) async fn run(&self, local: &Arc<ServingNode>) {
+        let Some(bucket) = &self.bucket else { return std::future::pending().await };
+        tokio::join!(
+            Box::pin(bucket.register(local)),
+            Box::pin(schedule::run(bucket, local, schedule::Lane::Upload)),
+            Box::pin(schedule::run(bucket, local, schedule::Lane::Cleanup)),
+            Box::pin(deleted_topics::run(bucket, local)),
+        );
+    }
+}
