@@ -101,6 +101,7 @@ impl<R: ReplicatedLog> Partition<'_, R> {
                     return self.data_entry(batches, runs, term);
                 }
                 Restored::Ledger(changes) => (kinds::LEDGER, changes),
+                Restored::Tier(change) => (kinds::TIER, change),
                 Restored::End => (kinds::RESTORED, Bytes::new()),
             },
         };

@@ -48,6 +48,8 @@ pub enum Restored {
     Batches(Batches),
     /// Changes of the ledgers.
     Ledger(Bytes),
+    /// An encoded [`Change::Adopt`](crate::tier::Change::Adopt). Needs feature level 13.
+    Tier(Bytes),
     /// Forgets the producers of all earlier batches.
     End,
 }
@@ -78,9 +80,9 @@ impl Proposal {
             Self::Transaction(_) => 2 * duramen_transaction::limits::ID_BYTES_MAX,
             Self::Compact(_) => size_of::<CompactionPlan>(),
             Self::Restore(_, restored) => match &**restored {
-                Restored::Batches(Batches { payload, .. }) | Restored::Ledger(payload) => {
-                    payload.len()
-                }
+                Restored::Batches(Batches { payload, .. })
+                | Restored::Ledger(payload)
+                | Restored::Tier(payload) => payload.len(),
                 Restored::Skip(_) | Restored::End => 0,
             },
         }

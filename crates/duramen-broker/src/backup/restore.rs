@@ -15,6 +15,7 @@ use duramen_metadata::{
 use duramen_node::{find_fresh, wait_formed};
 use duramen_queue::limits::RESTORED_COUNT_MAX;
 use duramen_queue::{Destination, ImportTarget, Ledgers};
+use duramen_raft::tier::{Change, List};
 use duramen_raft::{Batches, Proposal, RaftGroup, Restored};
 use duramen_record::{Batch, Compression, split_batches};
 use duramen_types::{
@@ -26,6 +27,7 @@ use super::{Backup, find_ledger};
 use crate::access::authorize::{Operation, Resource};
 use crate::access::serving_node::ServingNode;
 use crate::access::session::Session;
+use crate::cold::TierError;
 use crate::error::{BrokerError, refused};
 use crate::limits;
 use crate::log::Log;
@@ -37,6 +39,8 @@ use crate::log::produce::checks::check_replicable;
 pub enum RestoreStep {
     /// Moves the start and the end of an empty log towards an offset.
     SkipTo(Offset),
+    /// Adopts the objects of an encoded list of another cluster, after a skip to its end.
+    Adopt(Bytes),
     /// Appends batches if their first offset is the end of the log.
     Batches(Bytes),
     /// Adds a page to the ledger of this queue, or to the unsent outputs if the name is empty.
@@ -159,6 +163,7 @@ impl Backup {
         match step {
             RestoreStep::Imported(batches) => target.append_imported(batches).await?,
             RestoreStep::SkipTo(offset) => target.skip_to(offset).await?,
+            RestoreStep::Adopt(list) => target.adopt(&list).await?,
             RestoreStep::Batches(batches) => target.append(batches).await?,
             RestoreStep::Page(queue, page) => target.import(&queue, page).await?,
             RestoreStep::Complete { end_offset, delete_before } => {
@@ -235,16 +240,41 @@ impl<'a> Target<'a> {
             self.end_offset = self.end_offset.saturating_add(count.into());
         }
         let mut progress = self.group.progress();
-        let is_trimmed = progress.borrow().log_start_offset >= offset;
+        let is_trimmed = progress.borrow().local_start_offset >= offset;
         if self.end_offset != offset || is_trimmed || !self.ledgers.is_empty() {
             return Ok(());
         }
         let trimming = async {
             self.group.propose_log_start(self.index, self.term).await?;
-            let trimmed = progress.wait_for(|now| now.log_start_offset >= offset).await;
+            let trimmed = progress.wait_for(|now| now.local_start_offset >= offset).await;
             trimmed.map(drop).map_err(|_| BrokerError::NoLeader)
         };
         timeout(limits::LEADER_WAIT, trimming).await.map_err(|_| BrokerError::UnknownOutcome)?
+    }
+
+    async fn adopt(&mut self, list: &[u8]) -> Result<(), BrokerError> {
+        self.local.metadata().state().require(FeatureLevel::THIRTEEN)?;
+        let invalid = |rule: &'static str| BrokerError::invalid("list", rule);
+        let list = List::decode(list).ok_or_else(|| invalid("is damaged"))?;
+        if !TierConfig::is_enabled(&self.local.find_by_id(self.id)?.topic.settings) {
+            return Err(invalid("needs a tiered topic: start every node with --tier URL"));
+        }
+        // This cluster would delete the objects together with their original topic.
+        if list.items.iter().any(|it| it.owner.cluster == self.local.host.identity().cluster) {
+            return Err(invalid("must belong to another cluster"));
+        }
+        match self.group.tier() {
+            Some(known) if known.offsets() == list.offsets() => return Ok(()),
+            None if list.end == self.end_offset && list.end == self.group.local_start_offset() => {}
+            _ => return Err(invalid("must follow a skip to its end")),
+        }
+        if let Some(last) = list.items.last() {
+            // This shows that the node's store has the objects.
+            let reading =
+                Box::pin(self.log.cold.load(&list, last.span.end.saturating_sub(1), list.end));
+            timeout(limits::TIER_READ_WAIT, reading).await.map_err(|_| TierError::Loading)??;
+        }
+        self.commit(Restored::Tier(Change::Adopt(Box::new(list)).encode())).await
     }
 
     async fn append(&mut self, payload: Bytes) -> Result<(), BrokerError> {
