@@ -12,8 +12,8 @@ use duramen_env::panics::lock;
 use duramen_env::planted::{Planted, is_planted};
 use duramen_node::with_causes;
 use duramen_queue::{
-    Call, Decisions, Dispatcher, Outcome, ReadError, Reply, SessionAction, SessionCall, Settlement,
-    Taken, Ticket,
+    Call, Decisions, Dispatcher, Outcome, QueueError, ReadError, Reply, SessionAction, SessionCall,
+    Settlement, Taken, Ticket,
 };
 use duramen_raft::{ProposeError, RaftGroup};
 use duramen_types::{ErrorKind, LedgerEntry, LedgerId, MetadataIndex, Term, TopicPartition};
@@ -79,6 +79,13 @@ impl Queues {
             TrySendError::Closed(_) => BrokerError::NoLeader,
         })?;
         match tokio::time::timeout(timeout, answer).await {
+            Ok(Ok(Err(error @ BrokerError::Queue(QueueError::Examining(_))))) => {
+                // The caller repeats the call at once, and the tier needs time.
+                if local.replicas.get(id).is_some_and(|it| it.group.tier().is_some()) {
+                    sleep(duramen_queue::limits::COLD_INTERVAL).await;
+                }
+                Err(error)
+            }
             Ok(Ok(reply)) => reply,
             Ok(Err(_)) | Err(_) => Err(BrokerError::UnknownOutcome),
         }
