@@ -77,7 +77,9 @@ pub(crate) async fn reply(
     let (status, text, body) = match answer {
         Ok(body) => (if body.is_some() { 200 } else { 204 }, "OK".to_owned(), body),
         Err(failure) => {
-            transaction.into_iter().for_each(|id| lock(&client.transactions).fail(id, &failure));
+            if let Some(id) = transaction {
+                lock(&client.transactions).fail(id, &failure);
+            }
             let (symbol, status) = failure.condition.wire();
             reply.application.insert("errorCondition".to_owned(), Value::Symbol(symbol.into()));
             (status, failure.text, None)
@@ -120,9 +122,10 @@ async fn manage(
     match property(request, "operation").trim_start_matches("com.microsoft:") {
         "update-disposition" => {
             call.update_disposition(transaction).await?;
-            transaction
-                .map_or(Ok(()), |id| lock(&client.transactions).count_requests(id, -1))
-                .and(DONE)
+            if let Some(id) = transaction {
+                lock(&client.transactions).count_requests(id, -1)?;
+            }
+            DONE
         }
         _ if transaction.is_some() => Err(transaction::unsupported()),
         "renew-lock" => call.renew_locks().await,

@@ -115,21 +115,15 @@ impl Inlet {
             _ => {
                 let mut charge = client.requests.empty();
                 match client.reserve(&mut charge, outcome.bytes()).await {
-                    Ok(())
-                        if sender
-                            .send(Disposed {
-                                id,
-                                receipt,
-                                confirmation: settle::confirmation(state),
-                                outcome,
-                                _charge: charge,
-                            })
-                            .await
-                            .is_ok() =>
-                    {
-                        return;
+                    Ok(()) => {
+                        let confirmation = settle::confirmation(state);
+                        let disposed =
+                            Disposed { id, receipt, outcome, confirmation, _charge: charge };
+                        if sender.send(disposed).await.is_ok() {
+                            return;
+                        }
+                        Err(settle::lock_lost(false))
                     }
-                    Ok(()) => Err(settle::lock_lost(false)),
                     Err(failure) => Err(failure),
                 }
             }
