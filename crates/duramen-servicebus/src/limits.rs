@@ -59,7 +59,8 @@ pub(crate) const CALL_BYTES: usize = 1 << 20;
 /// Messages in the answer to a peek, as in Azure.
 pub(crate) const PEEKED_MESSAGES: usize = 250;
 
-/// Deliveries that a connection remembers until they are settled. Then it forgets the oldest.
+/// Deliveries that a connection remembers until they are settled. Beyond that, it forgets the
+/// oldest of its lowest channel.
 pub(crate) const UNSETTLED_MAX: usize = 100_000;
 
 /// Unwritten bytes of a connection above which messages wait.

@@ -24,7 +24,7 @@ use crate::settle::{self, Verdict};
 #[derive(Default)]
 pub(crate) struct Transactions(BTreeMap<Vec<u8>, (Instant, Result<Work, Failure>)>);
 
-/// Each part has the path of its link.
+/// What a commit does. The settlement and each send have the path of their link.
 #[derive(Default)]
 struct Work {
     settlement: Option<(String, Receipt, Verdict)>,

@@ -52,7 +52,7 @@ struct Partial {
     id: Option<u32>,
     format: u32,
     transaction: Option<TransactionId>,
-    /// `None` once they are too many.
+    /// `None` once the message is too large.
     bytes: Option<Vec<u8>>,
     charge: Charge,
 }
