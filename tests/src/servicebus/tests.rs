@@ -207,6 +207,53 @@ fn transaction_with_two_settlements_changes_nothing() {
 }
 
 #[test]
+fn commit_fails_unless_its_requests_have_succeeded() {
+    run(async |_, mut peer: Peer| {
+        let (sender, coordinator) = (peer.sender(QUEUE).await?, peer.coordinator().await?);
+        // Without a link for the reply, a request arrives but never runs.
+        let requests = peer.sender("jobs/$management").await?;
+        let id = peer.declare(coordinator).await?;
+        peer.send(sender, "s", b"output", Some(&id)).await?;
+        assert_refused(peer.send(requests, "s", b"request", Some(&id)).await, "amqp:not-allowed");
+        assert_refused(peer.commit(coordinator, id).await, "amqp:not-allowed");
+        assert!(bodies(&mut peer).await?.is_empty());
+        Ok(())
+    });
+}
+
+#[test]
+fn transactions_that_fill_their_memory_can_still_commit() {
+    run(async |_, mut peer: Peer| {
+        let (sender, coordinator) = (peer.sender(QUEUE).await?, peer.coordinator().await?);
+        let first = peer.declare(coordinator).await?;
+        peer.send(sender, "s", b"first", Some(&first)).await?;
+        let (body, mut sent) = (vec![0; 1_000_000], Ok(()));
+        // The last one exceeds a connection's 8 MiB.
+        for _ in 0..9 {
+            let id = peer.declare(coordinator).await?;
+            sent = peer.send(sender, "s", &body, Some(&id)).await;
+        }
+        assert_refused(sent, "amqp:resource-limit-exceeded");
+        peer.commit(coordinator, first).await?;
+        assert_eq!(bodies(&mut peer).await?, ["first"]);
+        Ok(())
+    });
+}
+
+#[test]
+fn settling_an_unknown_delivery_fails_the_commit() {
+    run(async |_, mut peer: Peer| {
+        let (sender, coordinator) = (peer.sender(QUEUE).await?, peer.coordinator().await?);
+        let (id, unknown) = (peer.declare(coordinator).await?, Delivery::parse(7, &[]));
+        peer.send(sender, "s", b"output", Some(&id)).await?;
+        assert_refused(peer.complete(&unknown, Some(&id)).await, "com.microsoft:message-lock-lost");
+        assert_refused(peer.commit(coordinator, id).await, "com.microsoft:message-lock-lost");
+        assert!(bodies(&mut peer).await?.is_empty());
+        Ok(())
+    });
+}
+
+#[test]
 fn links_are_refused_below_feature_level_twelve() {
     run_at(FeatureLevel::ELEVEN, async |_, mut peer: Peer| {
         for outcome in [peer.sender(QUEUE).await, peer.receiver(QUEUE, None).await] {
