@@ -228,3 +228,18 @@ fn late_calls_revive_neither_an_old_state_nor_an_old_owner() {
     queue.lock(Some("a"), 1).unwrap();
     assert_eq!(queue.call(store("late", 3)), Err(QueueError::SessionLost));
 }
+
+#[test]
+fn export_reads_an_entry_with_several_states_once() {
+    let mut queue = Harness::new(ON, &[]);
+    let (one, other) = (queue.lock(Some("a"), 1).unwrap(), queue.lock(Some("b"), 2).unwrap());
+    queue.submit(held(&one, store("paid")));
+    queue.call(held(&other, store("sent"))).unwrap();
+    let reads = std::cell::Cell::new(0);
+    let exported = queue.follower.export_ledger(FIRST, &[], &|entry| {
+        reads.set(reads.get() + 1);
+        queue.log.read_entry(entry)
+    });
+    assert!(exported.unwrap().cursor.is_empty());
+    assert_eq!(reads.get(), 1);
+}
