@@ -173,3 +173,12 @@ def test_copies_of_rules_are_no_duplicates_of_each_other(admin, bus):
     with bus.get_topic_sender("copied") as sender, bus.get_subscription_receiver("copied", "all") as receiver:
         sender.send_messages([ServiceBusMessage("a", message_id="once") for _ in range(2)])
         assert [it.message_id for it in receiver.peek_messages(9)] == ["once", "once"]
+
+
+def test_sql_action_needs_an_expression(admin):
+    admin.create_topic("acting")
+    admin.create_subscription("acting", "s")
+    assert admin.create_rule("acting", "s", "plain").action is None
+    for expression in (None, " "):
+        with pytest.raises(HttpResponseError, match="needs a SqlExpression"):
+            admin.create_rule("acting", "s", "empty", action=SqlRuleAction(expression))

@@ -87,8 +87,17 @@ pub(super) fn read(description: &Element) -> Result<Rule, Failure> {
             return Err(Condition::Argument.because(format!("there is no filter type '{other}'")));
         }
     };
-    let action = description.child("Action").map(read_sql).transpose()?;
-    Ok(Rule { filter, action: action.filter(|it| !it.0.trim().is_empty()) })
+    Ok(Rule { filter, action: description.child("Action").map_or(Ok(None), read_action)? })
+}
+
+/// Clients send an `EmptyRuleAction` for a rule without an action.
+fn read_action(element: &Element) -> Result<Option<Sql>, Failure> {
+    let sql = read_sql(element)?;
+    let has_expression = !sql.0.trim().is_empty();
+    if element.kind == "SqlRuleAction" && !has_expression {
+        return Err(Condition::Argument.because("a SqlRuleAction needs a SqlExpression"));
+    }
+    Ok(has_expression.then_some(sql))
 }
 
 fn read_sql(element: &Element) -> Result<Sql, Failure> {
