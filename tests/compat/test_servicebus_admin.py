@@ -182,3 +182,18 @@ def test_sql_action_needs_an_expression(admin):
     for expression in (None, " "):
         with pytest.raises(HttpResponseError, match="needs a SqlExpression"):
             admin.create_rule("acting", "s", "empty", action=SqlRuleAction(expression))
+
+
+def test_dev_does_not_restore_a_deleted_rule(tmp_path):
+    rules = [{"Name": it, "Properties": {"FilterType": "Sql", "SqlFilter": {"SqlExpression": "n = 1"}}} for it in "ab"]
+    topic = {"Name": "t", "Subscriptions": [{"Name": "s", "Rules": rules}]}
+    file = tmp_path / "Config.json"
+    file.write_text(json.dumps({"UserConfig": {"Namespaces": [{"Topics": [topic]}]}}))
+    for left in (["a", "b"], ["b"]):
+        started = Cluster(1, "--servicebus-config", str(file), "--dir", str(tmp_path / "data"))
+        try:
+            with admin_client(started.nodes[1]["servicebus"]) as admin:
+                assert names(admin.list_rules("t", "s")) == left
+                admin.delete_rule("t", "s", left[0])
+        finally:
+            started.stop()

@@ -15,9 +15,26 @@ use serde_json::Value;
 use super::ClusterPlan;
 use crate::limits;
 
-/// The path and the Atom entry of each entity.
+#[derive(Debug)]
+struct Entity {
+    path: String,
+    /// The Atom entry.
+    entry: String,
+    /// Only a new subscription gets these, so that deleted rules do not return.
+    rules: Vec<Self>,
+}
+
+impl Entity {
+    fn new(path: &str, kind: &str, content: &str) -> Self {
+        let description = element(&format!("{kind}Description"), content);
+        let entry = format!("<entry><content>{description}</content></entry>");
+        Self { path: path.to_owned(), entry, rules: Vec::new() }
+    }
+}
+
+/// The entities that remain to be created.
 #[derive(Debug, Default)]
-pub(crate) struct Entities(Vec<(String, String)>);
+pub(crate) struct Entities(Vec<Entity>);
 
 impl Entities {
     pub(crate) fn read(path: &Path) -> Result<Self, CliError> {
@@ -34,10 +51,10 @@ impl Entities {
         };
         let mut all = Self::default();
         for (name, queue) in named(namespace, "Queues")? {
-            all.add(name, "Queue", &elements(&queue["Properties"]));
+            all.0.push(Entity::new(name, "Queue", &elements(&queue["Properties"])));
         }
         for (parent, topic) in named(namespace, "Topics")? {
-            all.add(parent, "Topic", &elements(&topic["Properties"]));
+            all.0.push(Entity::new(parent, "Topic", &elements(&topic["Properties"])));
             for (name, subscription) in named(topic, "Subscriptions")? {
                 let (path, rules) =
                     (format!("{parent}/Subscriptions/{name}"), named(subscription, "Rules")?);
@@ -46,18 +63,15 @@ impl Entities {
                     .first()
                     .map(|(name, it)| element("DefaultRuleDescription", &rule(name, it)));
                 let content = [elements(&subscription["Properties"]), first.unwrap_or_default()];
-                all.add(&path, "Subscription", &content.concat());
+                let mut entity = Entity::new(&path, "Subscription", &content.concat());
                 for (name, it) in rules {
-                    all.add(&format!("{path}/Rules/{name}"), "Rule", &rule(name, it));
+                    let path = format!("{path}/Rules/{name}");
+                    entity.rules.push(Entity::new(&path, "Rule", &rule(name, it)));
                 }
+                all.0.push(entity);
             }
         }
         Ok(all)
-    }
-
-    fn add(&mut self, path: &str, kind: &str, content: &str) {
-        let description = element(&format!("{kind}Description"), content);
-        self.0.push((path.to_owned(), format!("<entry><content>{description}</content></entry>")));
     }
 
     /// Creates the missing entities. One may forward to a later one, so failed requests are repeated
@@ -85,18 +99,21 @@ impl Entities {
             client.credentials = login.credentials;
         }
         while !self.0.is_empty() {
-            let (before, mut errors) = (self.0.len(), String::new());
-            for (path, entry) in std::mem::take(&mut self.0) {
-                let encoded = utf8_percent_encode(&path, NON_ALPHANUMERIC).to_string();
+            let (tried, mut errors) = (self.0.len(), Vec::new());
+            for entity in std::mem::take(&mut self.0) {
+                let encoded = utf8_percent_encode(&entity.path, NON_ALPHANUMERIC).to_string();
                 let (status, body) =
-                    client.send(Method::PUT, &encoded, entry.clone().into()).await?;
-                if !matches!(status, StatusCode::CREATED | StatusCode::CONFLICT) {
+                    client.send(Method::PUT, &encoded, entity.entry.clone().into()).await?;
+                if status == StatusCode::CREATED {
+                    self.0.extend(entity.rules);
+                } else if status != StatusCode::CONFLICT {
                     let reason = detail(&body).unwrap_or_else(|| status.to_string());
-                    errors += &format!("\n  {path}: {reason}");
-                    self.0.push((path, entry));
+                    errors.push(format!("\n  {}: {reason}", entity.path));
+                    self.0.push(entity);
                 }
             }
-            if self.0.len() == before {
+            if errors.len() == tried {
+                let errors = errors.concat();
                 return Err(CliError::Failed(format!(
                     "could not create these Service Bus entities:{errors}"
                 )));
