@@ -136,6 +136,26 @@ fn oversized_message_is_rejected_and_its_link_stays() {
 }
 
 #[test]
+fn message_above_the_limit_of_its_topic_is_rejected_alone() {
+    run(async |_, mut peer: Peer| {
+        let (_env, client) =
+            small_cluster::connect(3, |it| *it = ClientOptions::new(seeds())).await;
+        let topic = NewTopic::new("tight").partitions(1).replication_factor(1);
+        client.admin().create_topic(topic.config("max.message.bytes", "4096")).await.unwrap();
+        client.queue("tight").create(QueueChange::default().topic("tight")).await.unwrap();
+        let link = peer.sender("tight").await?;
+        let frames = [5_000, 5].map(|size| {
+            let transfer = format::encode(&peer.start_delivery(link));
+            format::frame(&[transfer, format::message("s", &vec![0; size])].concat())
+        });
+        // One write lets both share a step of the link.
+        peer.write(&frames.concat()).await?;
+        assert_refused(peer.outcome(Role::Receiver, 0).await, "amqp:link:message-size-exceeded");
+        peer.outcome(Role::Receiver, 1).await.map(drop)
+    });
+}
+
+#[test]
 fn aborted_transfer_is_discarded() {
     run(async |_, mut peer: Peer| {
         let link = peer.sender(QUEUE).await?;
