@@ -10,7 +10,9 @@ import pytest
 from azure.core.credentials import AccessToken, AzureNamedKeyCredential
 from azure.core.exceptions import HttpResponseError
 from azure.servicebus import ServiceBusClient, ServiceBusMessage, TransportType, parse_connection_string
-from azure.servicebus._pyamqp.error import TokenAuthFailure
+from azure.servicebus._pyamqp import Connection
+from azure.servicebus._pyamqp.error import AMQPConnectionError, TokenAuthFailure
+from azure.servicebus._pyamqp.sasl import SASLAnonymousCredential
 from azure.servicebus._pyamqp.utils import generate_sas_token
 from azure.servicebus.exceptions import ServiceBusAuthorizationError, ServiceBusError
 from conftest import Cluster
@@ -198,3 +200,22 @@ def test_topic_is_listed_only_with_describe_configs(root, login_with, name):
     for permissions, is_listed in [("topic:describe", False), ("topic:describe topic:describe-configs", True)]:
         topics = login_with(frozenset(permissions.split())).admin.list_topics()
         assert (name in [it.name for it in topics]) == is_listed
+
+
+def test_few_links_are_allowed_before_a_login(root):
+    with Connection(
+        root.endpoint, custom_endpoint_address=root.endpoint, sasl_credential=SASLAnonymousCredential(), ssl_opts={"ca_certs": root.ca}
+    ) as connection:
+        session = connection.create_session()
+        session.begin()
+
+        def attach():
+            link = session.create_sender_link("$cbs")
+            link.attach()
+            while link.state.name != "ATTACHED":
+                connection.listen()
+
+        for _ in range(16):
+            attach()
+        with pytest.raises(AMQPConnectionError, match="too many links"):
+            attach()
