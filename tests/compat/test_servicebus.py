@@ -312,3 +312,11 @@ def test_backup_has_session_state_and_deferred_messages(request, tmp_path):
     with bus_client(new.nodes[1]["servicebus"]) as client, accept(client, "orders", "s") as owner:
         assert owner.session.get_state() == b"kept"
         assert texts(receive(owner) + owner.receive_deferred_messages(1)) == ["waiting", "deferred"]
+
+
+@pytest.mark.parametrize("sessions", [True, False])
+def test_topic_is_replaced_only_without_sessions(cluster, admin, name, sessions):
+    admin.create_queue(name, requires_session=sessions)
+    run(cluster, f"topic create {name}-new --partitions 1")
+    run(cluster, f"queue alter {name} --topic {name}-new --remove-topic {name}", check=not sessions)
+    assert (f"{name}-new" not in run(cluster, f"queue describe {name} --json")) == sessions
