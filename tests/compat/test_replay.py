@@ -1,10 +1,12 @@
-"""Checks `duramen replay` into a topic to which a Kafka client adds partitions."""
+"""Checks `duramen replay` with the records and partitions of a Kafka client."""
 
+import json
 import os
 import subprocess
 
 import confluent_kafka as ck
 from confluent_kafka import admin as ck_admin
+from signing import PROGRAM, run
 
 
 def test_resumed_replay_keeps_the_partitions_of_its_keys(cluster, name, tmp_path):
@@ -35,3 +37,22 @@ def test_resumed_replay_keeps_the_partitions_of_its_keys(cluster, name, tmp_path
     consumer.close()
     assert (sum(ends), ends[2]) == (200, 0)
     assert keys == list(range(200))
+
+
+def filtered_replay(cluster, name, values, state):
+    """Replays those of the values whose `n` is 1 into a topic for small records."""
+    run(cluster, f"topic create {name} --partitions 1")
+    run(cluster, f"topic create {name}-target --partitions 1 --config max.message.bytes=4096")
+    producer = ck.Producer({"bootstrap.servers": cluster.kafka})
+    for value in values:
+        producer.produce(name, value)
+    assert producer.flush(30) == 0
+    command = [PROGRAM, "replay", name, "--to", f"{name}-target", "--filter", "value.n == 1", "--state", state, "--servers", cluster.grpc]
+    return subprocess.run(command, capture_output=True, text=True, timeout=60)
+
+
+def test_replay_saves_its_progress_over_skipped_records(cluster, name, tmp_path):
+    too_large, file = json.dumps({"n": 1, "rest": os.urandom(6000).hex()}), tmp_path / "state.json"
+    assert filtered_replay(cluster, name, ["{}", "{}", too_large], file).returncode == 1
+    state = json.loads(file.read_text())
+    assert (state["plan"]["ranges"]["0"]["next"], state["written"]) == (2, 0)
