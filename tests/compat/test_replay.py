@@ -56,3 +56,9 @@ def test_replay_saves_its_progress_over_skipped_records(cluster, name, tmp_path)
     assert filtered_replay(cluster, name, ["{}", "{}", too_large], file).returncode == 1
     state = json.loads(file.read_text())
     assert (state["plan"]["ranges"]["0"]["next"], state["written"]) == (2, 0)
+
+
+def test_filter_warns_once_of_values_with_a_schema(cluster, name, tmp_path):
+    for prefix, warnings in [(b"", 0), (b"\0\0\0\0\1", 1)]:
+        done = filtered_replay(cluster, f"{name}-{warnings}", [prefix + b'{"n": 1}'] * 2, tmp_path / f"{warnings}.json")
+        assert (done.returncode, done.stderr.count("seems to have a schema")) == (0, warnings)
