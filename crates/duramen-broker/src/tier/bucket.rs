@@ -1,7 +1,6 @@
 //! This node's use of the store: its limits, and the markers of nodes and topics.
 
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -30,7 +29,8 @@ pub(super) struct Bucket {
     memory: Semaphore,
     /// When the rate allows the next upload.
     next_upload: Mutex<Option<Instant>>,
-    is_shared: AtomicBool,
+    /// One of the markers that have shown that most nodes use this store.
+    seen_marker: OnceLock<String>,
 }
 
 /// The folder with a marker for each topic that may have objects.
@@ -50,7 +50,7 @@ impl Bucket {
             cold,
             memory: Semaphore::new(shares),
             next_upload: Mutex::default(),
-            is_shared: AtomicBool::new(false),
+            seen_marker: OnceLock::new(),
         }
     }
 
@@ -81,10 +81,11 @@ impl Bucket {
     }
 
     /// Checks that most nodes use this store. Otherwise, an upload would allow them to trim records
-    /// that they cannot read afterwards.
+    /// that they cannot read afterwards. Later calls check that it is still the same store: a lost mount
+    /// leaves an empty directory that accepts writes.
     pub(super) async fn check_shared(&self, local: &ServingNode) -> Result<(), TierError> {
-        if self.is_shared.load(Ordering::Relaxed) {
-            return Ok(());
+        if let Some(key) = self.seen_marker.get() {
+            return requests::in_time(key, 0, self.store().size(key)).await.map(drop);
         }
         let prefix = nodes_prefix(local);
         let markers = requests::keys(self.store(), &prefix, &|_| true).await?;
@@ -94,7 +95,9 @@ impl Bucket {
         if 2 * found <= all.len() {
             return Err(TierError::NotShared { found, nodes: all.len() });
         }
-        self.is_shared.store(true, Ordering::Relaxed);
+        if let Some(key) = all.into_iter().find(|key| markers.contains(key)) {
+            self.seen_marker.get_or_init(|| key);
+        }
         Ok(())
     }
 

@@ -81,13 +81,13 @@ impl Job {
     /// Returns whether the tier has grown.
     pub(super) async fn upload(&self) -> Result<bool, BrokerError> {
         let Some(bytes) = self.due_bytes().await else { return Ok(false) };
-        self.bucket.check_shared(&self.local).await?;
         let bytes =
             bytes.saturating_mul(2).max(1 << 20).min(self.bucket.options.object_bytes).max(1);
         let _memory = self.bucket.reserve(bytes).await;
         let is_clean = notes(&self.handle).clean_term == Some(self.term);
         if !is_clean {
             // After a failure, this also tests the store before the log is read again.
+            self.bucket.check_shared(&self.local).await?;
             let marker = format!("{}{}", topics_prefix(&self.local), self.id.topic);
             self.bucket.mark(&marker).await?;
         }
@@ -99,6 +99,7 @@ impl Job {
         if let Some((page, bytes)) = &page {
             self.store(page, vec![bytes.clone()]).await?;
         }
+        self.bucket.check_shared(&self.local).await?;
         let change = Change::Append(Box::new(object), page.map(|(page, _)| Box::new(page)));
         commit(&self.handle.group, change, self.term).await?;
         let is_listed = self.handle.group.tier().is_some_and(|it| it.items.last() == Some(&object));
