@@ -5,7 +5,7 @@ use std::sync::Arc;
 use duramen_metadata::{CompactionConfig, Queue, State, TierConfig, TopicConfig};
 use duramen_node::OpenReplica;
 use duramen_raft::{CompactionPlan, ProposeError, RaftGroup, TrimTarget};
-use duramen_types::{LedgerId, LogIndex, Term, TopicId, TopicPartition};
+use duramen_types::{LedgerId, LogIndex, Offset, Term, TopicId, TopicPartition};
 
 use super::{Confirmed, Deletion};
 
@@ -15,11 +15,19 @@ pub(crate) struct Trim {
     pub(crate) handle: Arc<OpenReplica>,
     pub(crate) config: TopicConfig,
     pub(crate) tier: Option<TierConfig>,
+    /// The end of the tier on which the bound relies.
+    pub(crate) uploaded_end: Offset,
     /// The first index that retention keeps. Queues may need earlier ones.
     pub(crate) bound: LogIndex,
 }
 
 impl Trim {
+    /// Whether the tier was emptied after the plan. The settings do not show that if it was switched
+    /// off and on again.
+    pub(crate) fn has_lost_uploads(&self) -> bool {
+        self.handle.group.uploaded_end() < self.uploaded_end
+    }
+
     /// Returns the bound, with the bytes that are still stored before it.
     pub(crate) fn target(&self) -> TrimTarget {
         let segments = self.handle.group.segments();

@@ -13,6 +13,7 @@ pub(super) fn bound(
     total: Option<LogIndex>,
     local: Option<LogIndex>,
     first_offset: Offset,
+    uploaded_end: Offset,
 ) -> Option<LogIndex> {
     let any = total.max(local)?;
     if is_planted(Planted::TrimBeforeUpload) {
@@ -22,7 +23,7 @@ pub(super) fn bound(
     let backlog = group.with_ledgers(Ledgers::frontier).map(|it| it.max(first_offset));
     let expired =
         total.and_then(|total| before(&segments, total, backlog.unwrap_or(Offset::new(u64::MAX))));
-    before(&segments, any, group.uploaded_end()).max(expired)
+    before(&segments, any, uploaded_end).max(expired)
 }
 
 /// Returns the end of the last segment that lies before an index and before an offset.

@@ -136,12 +136,13 @@ fn plan(local: &ServingNode, id: TopicPartition, handle: Arc<OpenReplica>) -> Op
     let deleted = deleted_target(&group.segments(), first_offset);
     let targets = group.trim_target(expiry, config.retention_bytes).into_iter().chain(deleted);
     let mut bound = targets.map(|target| target.index).max();
+    let uploaded_end = tier.map_or(Offset::ZERO, |_| group.uploaded_end());
     if let Some(tier) = tier {
         let target = group.trim_target(local_expiry, tier.local_retention_bytes);
-        bound = tiered::bound(group, bound, target.map(|it| it.index), first_offset);
+        bound = tiered::bound(group, bound, target.map(|it| it.index), first_offset, uploaded_end);
     }
     let bound = bound.or(group.is_ahead_of_time().then_some(LogIndex::ZERO))?;
-    let trim = Trim { id, handle, config, tier, bound };
+    let trim = Trim { id, handle, config, tier, uploaded_end, bound };
     (local_trim(local, &trim).is_some() || replicated_trim(local, &trim).is_some()).then_some(trim)
 }
 
@@ -217,6 +218,9 @@ async fn execute(
     local: &Arc<ServingNode>,
     trim: &Confirmed<Trim>,
 ) -> Result<(), TrimError> {
+    if trim.has_lost_uploads() {
+        return Ok(());
+    }
     let id = trim.id;
     if let Some(target) = local_trim(local, trim) {
         tracing::info!(partition = %id, bytes = target.bytes, "trimming the log of this replica");
@@ -227,7 +231,7 @@ async fn execute(
     };
     prepare_queues(queues, local, trim, carry).await?;
     // The copies may have taken long. If the retention was raised meanwhile, the records stay.
-    if !trim.is_allowed(&local.metadata().state()) {
+    if trim.has_lost_uploads() || !trim.is_allowed(&local.metadata().state()) {
         return Ok(());
     }
     trim.commit(target, term).await.map_err(TrimError::Commit)?;
