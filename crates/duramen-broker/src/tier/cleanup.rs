@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use duramen_queue::Ledgers;
+use duramen_raft::Expiry;
 use duramen_raft::tier::{Change, Item, Keep, Name, Retired};
 use duramen_types::{LedgerId, Offset};
 use tokio::time::{Instant, timeout};
@@ -55,9 +56,11 @@ impl Job {
     /// the local one, so the log can always be trimmed up to the tier's end.
     fn due_expiry(&self) -> Option<Keep> {
         let (oldest, config, group) = (self.list.oldest?, self.topic.config(), &self.handle.group);
-        let since = self.local.host.time().confirmed().zip(config.retention_ms);
-        let since = since
-            .map(|(now, ms)| now.saturating_add_millis(-i64::try_from(ms).unwrap_or(i64::MAX)));
+        let expiry = self.local.host.time().confirmed().zip(config.retention_ms);
+        let expiry = expiry.map(|(now, ms)| Expiry {
+            now,
+            before: now.saturating_add_millis(-i64::try_from(ms).unwrap_or(i64::MAX)),
+        });
         // Segments that are partly uploaded do not count, so no byte counts twice.
         let bytes = config.retention_bytes.map(|bytes| {
             let segments = group
@@ -68,7 +71,7 @@ impl Job {
         });
         let first_offset = self.local.first_offset(self.id).max(self.progress.log_start_offset);
         let mut keep =
-            Keep { since, bytes, first_offset, needed: self.progress.local_start_offset };
+            Keep { expiry, bytes, first_offset, needed: self.progress.local_start_offset };
         let (frontier, known) = group.with_ledgers(|it| (it.frontier(), it.metadata_index()));
         keep.needed = keep.needed.min(frontier.unwrap_or(keep.needed).max(first_offset));
         if self.list.keeps(&oldest, &keep) || self.ledgers().iter().any(|it| it.get() > known.get())

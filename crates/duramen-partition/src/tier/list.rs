@@ -6,6 +6,7 @@ use duramen_types::{Offset, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{Item, Name, Span};
+use crate::Expiry;
 
 /// Items in a page. The list keeps about as many of each height, so it grows logarithmically.
 pub(super) const PAGE_ITEMS: usize = 32;
@@ -64,8 +65,8 @@ pub enum Change {
 /// What retention keeps in the tier.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Keep {
-    /// Older records have expired.
-    pub since: Option<Timestamp>,
+    /// The retention by time.
+    pub expiry: Option<Expiry>,
     /// The share of the retention by size that remains for the tier.
     pub bytes: Option<u64>,
     /// A client has deleted the records before this offset.
@@ -106,9 +107,16 @@ impl List {
     pub fn keeps(&self, item: &Item, keep: &Keep) -> bool {
         let later_bytes = self.end_position().saturating_sub(item.end_position());
         let is_expired = item.span.end <= keep.first_offset
-            || keep.since.is_some_and(|since| item.span.last_append < since)
+            || keep.expiry.is_some_and(|expiry| self.is_too_old(item, expiry))
             || keep.bytes.is_some_and(|bytes| later_bytes >= bytes);
         !is_expired || item.span.end > keep.needed
+    }
+
+    /// A time in the future came from a wrong clock. Such an item is at least as old as the later ones.
+    fn is_too_old(&self, item: &Item, expiry: Expiry) -> bool {
+        let later = self.items.iter().filter(|it| it.span.start >= item.span.end);
+        let mut times = std::iter::once(item).chain(later).map(|it| it.span.last_append);
+        times.find(|time| *time <= expiry.now).is_some_and(|time| time < expiry.before)
     }
 
     /// Returns the items that the next upload moves into a page.

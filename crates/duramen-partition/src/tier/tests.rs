@@ -6,7 +6,7 @@ use duramen_types::{LogIndex, Offset, Term, Timestamp};
 use super::examples::{apply, list, object, upload};
 use super::list::PAGE_ITEMS;
 use super::{Change, Footer, Keep, List, Name, Versions, decode_page, encode_page};
-use crate::Progress;
+use crate::{Expiry, Progress};
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
@@ -84,9 +84,25 @@ fn retention_of_the_tier_keeps_needed_records() {
     assert_eq!(kept(all), 3);
     assert_eq!(kept(Keep { bytes: Some(full.items[2].bytes + 1), ..all }), 2);
     assert_eq!(kept(Keep { first_offset: Offset::new(19), ..all }), 2);
-    let since = Some(Timestamp::from_millis(2));
-    assert_eq!(kept(Keep { since, ..all }), 0);
-    assert_eq!(kept(Keep { since, needed: Offset::new(29), ..all }), 1);
+    let expiry = Some(expiry_before(2));
+    assert_eq!(kept(Keep { expiry, ..all }), 0);
+    assert_eq!(kept(Keep { expiry, needed: Offset::new(29), ..all }), 1);
+}
+
+fn expiry_before(millis: i64) -> Expiry {
+    Expiry { now: Timestamp::from_millis(10), before: Timestamp::from_millis(millis) }
+}
+
+#[test]
+fn object_from_the_future_expires_with_the_next_one() {
+    let mut full = list(2);
+    full.items[0].span.last_append = Timestamp::from_millis(1 << 50);
+    let is_kept = |millis| {
+        let keep =
+            Keep { expiry: Some(expiry_before(millis)), needed: full.end, ..Keep::default() };
+        full.keeps(&full.items[0], &keep)
+    };
+    assert!(is_kept(1) && !is_kept(2));
 }
 
 #[test]
