@@ -2,6 +2,7 @@
 
 mod backup;
 mod bytes;
+mod cold;
 mod dead;
 mod deferral;
 mod delivery;

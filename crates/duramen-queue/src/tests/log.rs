@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::task::Poll;
 
 use ::bytes::Bytes;
 use duramen_record::{Batch, BatchBuilder, Compression, split_batches};
@@ -20,6 +21,9 @@ pub(super) struct Log {
     pub(super) entries: BTreeMap<LedgerEntry, (Bytes, Timestamp)>,
     batches: BTreeMap<Offset, StoredBatches>,
     next_entry: u64,
+    /// The records before this offset are only in the tier.
+    pub(super) cold_end: Offset,
+    pub(super) is_store_down: bool,
     /// Whether the sponsors of copies lack their permission.
     pub(super) denies_copies: bool,
     /// The number of copies that the quota still admits; `None` without a quota.
@@ -86,7 +90,21 @@ impl Partition for Log {
     }
 
     fn read(&self, offset: Offset) -> Result<Vec<StoredBatches>, ReadError> {
+        assert!(self.is_loaded(offset), "record {offset} is read before it is loaded");
         Ok(self.find(offset).into_iter().cloned().collect())
+    }
+
+    fn cold_end(&self) -> Offset {
+        self.cold_end
+    }
+
+    fn is_loaded(&self, offset: Offset) -> bool {
+        offset >= self.cold_end || !self.is_store_down
+    }
+
+    fn find_cold(&self, time: Timestamp) -> Poll<Option<Offset>> {
+        let found = self.batches.range(..self.cold_end).find(|(_, it)| it.append_time >= time);
+        if self.is_store_down { Poll::Pending } else { Poll::Ready(found.map(|(base, _)| *base)) }
     }
 
     fn append_time(&self, offset: Offset) -> Result<Option<Timestamp>, ReadError> {
