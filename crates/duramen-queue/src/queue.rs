@@ -399,6 +399,13 @@ impl Queue {
         match self.attachment(round, offset, AttachmentKind::Record)? {
             Some(Attachment::Record(stored)) => Ok(Found::Record(stored)),
             _ if offset < round.cold_end && self.is_too_large(offset) => Ok(Found::TooLarge),
+            // A redrive has erased the cause. Every other open message in the tier has a copy.
+            _ if (round.offsets.start..round.cold_end).contains(&offset)
+                && self.message(offset).is_some_and(|it| it.redrives > 0)
+                && !round.partition.is_loaded(offset) =>
+            {
+                Ok(Found::TooLarge)
+            }
             _ => round.records.record(round.partition, offset),
         }
     }

@@ -1,7 +1,7 @@
 //! Records that only the tier has, and a store that fails.
 
 use super::*;
-use crate::limits::{COLD_INTERVAL, EXAMINE_GRACE};
+use crate::limits::{COLD_INTERVAL, EXAMINE_GRACE, MESSAGE_BYTES_MAX};
 
 /// Creates a queue whose backlog has left the disk.
 fn cold(settings: &str, records: &[&str]) -> Harness {
@@ -130,4 +130,16 @@ fn queue_that_starts_at_a_time_begins_when_the_store_returns() {
     queue.log.is_store_down = false;
     queue.advance(100);
     assert_eq!(queue.take(9), [1]);
+}
+
+#[test]
+fn redrive_of_an_oversized_record_needs_no_store() {
+    let mut queue = Harness::new("", &[]);
+    queue.log.cold_end = at(1);
+    queue.append(&[sized(MESSAGE_BYTES_MAX + 1)]);
+    assert_eq!(queue.take(9), NONE);
+    queue.stop_store();
+    queue.start(job(1, JobAction::Redrive));
+    assert_eq!(queue.take(9), NONE);
+    assert_eq!(queue.peek(0).cause, Some(DeadCause::TooLarge));
 }
