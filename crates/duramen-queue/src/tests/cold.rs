@@ -143,3 +143,14 @@ fn redrive_of_an_oversized_record_needs_no_store() {
     assert_eq!(queue.take(9), NONE);
     assert_eq!(queue.peek(0).cause, Some(DeadCause::TooLarge));
 }
+
+#[test]
+fn purge_does_not_copy_the_backlog() {
+    let mut queue = Harness::new("", &[]);
+    queue.log.cold_end = at(500);
+    queue.append(&vec![sized(10_000); 500]);
+    while let Ok(Reply::Purged { next: Some(_), .. }) = queue.call(Call::Purge(Some(at(500)))) {}
+    assert_eq!(queue.ended(End::Canceled), 500);
+    let bytes: usize = queue.log.entries.values().map(|(entry, _)| entry.len()).sum();
+    assert!(bytes < 200_000, "the ledger has {bytes} bytes");
+}
