@@ -47,6 +47,8 @@ struct Slot {
     bytes: u64,
     stage: Stage,
     is_ahead: bool,
+    /// Whether the part is a page or a footer.
+    is_index: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,8 +135,8 @@ impl Cache {
             return None;
         }
         let (done, outcome) = watch::channel(None);
-        slots
-            .insert(key, Slot { outcome: outcome.clone(), bytes, stage: Stage::Waiting, is_ahead });
+        let (stage, is_index) = (Stage::Waiting, block.is_none());
+        slots.insert(key, Slot { outcome: outcome.clone(), bytes, stage, is_ahead, is_index });
         drop(slots);
         let (cache, item) = (Arc::clone(self), *item);
         let loading = async move {
@@ -192,7 +194,16 @@ fn shrink<K: Copy + Ord>(slots: &mut BTreeMap<K, Slot>, bytes_max: u64, now: Ins
     let mut bytes: u64 =
         slots.values().filter(|it| it.stage != Stage::Waiting).map(|it| it.bytes).sum();
     while bytes > bytes_max {
-        let oldest = slots.iter().filter_map(|(key, it)| Some((it.idle_since(now)?, *key))).min();
+        // A reader needs its footer again to find the block that it has waited for.
+        let indexes = slots.values().filter(|it| it.is_index && it.stage != Stage::Waiting);
+        let spares_indexes = indexes.map(|it| it.bytes).sum::<u64>() <= bytes_max / 4;
+        let idle = slots.iter().filter_map(|(key, it)| {
+            let at = it.idle_since(now)?;
+            let is_spared =
+                spares_indexes && it.is_index && now < at + limits::TIER_REQUEST_TIMEOUT;
+            (!is_spared).then_some((at, *key))
+        });
+        let oldest = idle.min();
         let Some(slot) = oldest.and_then(|(_, key)| slots.remove(&key)) else { return false };
         bytes -= slot.bytes;
     }
@@ -203,12 +214,24 @@ fn shrink<K: Copy + Ord>(slots: &mut BTreeMap<K, Slot>, bytes_max: u64, now: Ins
 mod tests {
     use super::*;
 
+    fn slot(stage: Stage) -> Slot {
+        Slot { outcome: watch::channel(None).1, bytes: 1, stage, is_ahead: false, is_index: false }
+    }
+
+    #[test]
+    fn footer_stays_while_blocks_fill_the_cache() {
+        let now = Instant::now();
+        let footer = Slot { is_index: true, ..slot(Stage::Read(now)) };
+        let block = Slot { bytes: 4, ..slot(Stage::Loading) };
+        let mut slots = BTreeMap::from([(0_u8, footer), (1, block)]);
+        assert!(!shrink(&mut slots, 4, now));
+        assert!(shrink(&mut slots, 4, now + limits::TIER_REQUEST_TIMEOUT));
+    }
+
     #[test]
     fn unread_parts_stay_until_their_reader_has_left() {
         let now = Instant::now();
         let stages = [Stage::Waiting, Stage::Loading, Stage::Unread(now), Stage::Read(now)];
-        let slot =
-            |stage| Slot { outcome: watch::channel(None).1, bytes: 1, stage, is_ahead: false };
         let mut slots: BTreeMap<u8, Slot> = (0..).zip(stages.map(slot)).collect();
         assert!(shrink(&mut slots, 2, now) && !shrink(&mut slots, 1, now));
         assert!(shrink(&mut slots, 1, now + limits::TIER_UNREAD_KEPT));
