@@ -175,7 +175,8 @@ impl OpenQueue<'_> {
     async fn purge(&self, source: &Source) -> Result<u64, BrokerError> {
         let (mut total, mut before) = (0, None);
         loop {
-            let Reply::Purged { removed, next } = self.call(source, Call::Purge(before)).await?
+            let Reply::Purged { removed, next } =
+                self.call_examined(source, Call::Purge(before)).await?
             else {
                 return Err(BrokerError::UnexpectedAnswer);
             };

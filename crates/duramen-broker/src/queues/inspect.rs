@@ -131,7 +131,7 @@ impl Queues {
         let Some(source) = sources.first() else { return Ok(PeekPage::default()) };
         let from = start.map_or(Offset::ZERO, |start| start.offset);
         let call = Call::Peek(Peek { status, filter, from, messages_max });
-        let Reply::Page(page) = open.call(source, call).await? else {
+        let Reply::Page(page) = open.call_examined(source, call).await? else {
             return Err(BrokerError::UnexpectedAnswer);
         };
         let next_partition = || sources.get(1).map(|next| next.message(Offset::ZERO));

@@ -84,7 +84,7 @@ impl Queues {
         let request = request_id.map(|id| self.or_random(id));
         let starts = open.sources().into_iter().filter_map(|source| Some((to(&source)?, source)));
         let resets = in_parallel(starts.map(|(to, source)| async move {
-            match open.call(&source, Call::Reset { to, request }).await? {
+            match open.call_examined(&source, Call::Reset { to, request }).await? {
                 Reply::Reset { offset, removed } => Ok((source.message(offset), removed)),
                 _ => Err(BrokerError::UnexpectedAnswer),
             }
@@ -109,7 +109,7 @@ impl Queues {
         let skips = open.sources().into_iter().map(|source| async move {
             let mut to = to;
             while let Reply::Purged { next: Some(offset), .. } =
-                open.call(&source, Call::Skip(to)).await?
+                open.call_examined(&source, Call::Skip(to)).await?
             {
                 to = Start::Offset(offset);
             }
