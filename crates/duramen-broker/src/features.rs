@@ -10,7 +10,8 @@ use crate::exchanges::Exchanges;
 use crate::groups::Groups;
 use crate::housekeeping::Housekeeping;
 use crate::log::Log;
-use crate::options::StartOptions;
+use crate::metrics::store::CountedStore;
+use crate::options::{StartOptions, TierOptions};
 use crate::queues::Queues;
 use crate::retention::Retention;
 use crate::schemas::Schemas;
@@ -39,7 +40,10 @@ pub(crate) struct Features {
 
 impl Features {
     pub(crate) fn new(gate: &Arc<Gate>, options: &StartOptions) -> Self {
-        let cold = Cold::new(&gate.env.tasks, options.tier.as_ref());
+        let counted =
+            |it: TierOptions| TierOptions { store: Arc::new(CountedStore(it.store)), ..it };
+        let tier = options.tier.clone().map(counted);
+        let cold = Cold::new(&gate.env.tasks, tier.as_ref());
         let gate = || Arc::clone(gate);
         let log = Arc::new(Log::new(gate(), cold.clone()));
         let topics = Arc::new(Topics::new(gate(), options.tier.is_some()));
@@ -51,7 +55,7 @@ impl Features {
             schemas: Schemas::new(gate(), Arc::clone(&log)),
             backup: Backup::new(gate(), Arc::clone(&log), Arc::clone(&users), Arc::clone(&topics)),
             retention: Retention::new(queues.clone(), options.compaction_bytes_per_second),
-            tier: Tier::new(gate(), options.tier.clone(), cold),
+            tier: Tier::new(gate(), tier, cold),
             admin: Admin::new(gate(), Arc::clone(&log)),
             housekeeping: Housekeeping::new(gate()),
             exchanges: Exchanges::new(gate()),

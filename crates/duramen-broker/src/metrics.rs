@@ -1,5 +1,7 @@
 //! The names of the broker's metrics, and functions for recording them.
 
+pub(crate) mod store;
+
 use std::time::Duration;
 
 use duramen_group::GroupName;
