@@ -30,6 +30,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The disk of {{ $labels.instance }} will be full within a day.
+      - alert: DuramenTierStalled
+        expr: duramen_tier_partitions_stalled > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Node {{ $labels.instance }} cannot keep its object store up to date, so disks may fill. Run duramen doctor.
       - alert: DuramenReplicasOut
         expr: duramen_replicas_out > 0
         for: 5m

@@ -37,6 +37,7 @@ impl Services for Dispatch {
                 () = Box::pin(features.tier.run(local)) => {}
                 () = Box::pin(features.transactions.run(local)) => {}
                 () = features.admin.run(local) => {}
+                () = Box::pin(features.tier.measure(local)) => {}
             }
         })
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use duramen_group::GroupName;
 pub use duramen_node::metrics::{CLOCK_AHEAD_SECONDS, CLOCK_RIGHT, DISK_FREE_BYTES, REPLACED};
+use duramen_proto::v1::PartitionTier;
 use duramen_queue::Summary;
 use duramen_raft::{RaftGroup, StepDone};
 use duramen_transaction::Verdict;
@@ -226,4 +227,31 @@ pub(crate) fn delivered(messages: usize) {
 
 pub(crate) fn late_reply() {
     metrics::counter!(QUEUE_LATE_REPLIES).increment(1);
+}
+
+/// Bytes in the tier, by topic and partition.
+pub const TIER_BYTES: &str = "duramen_tier_bytes";
+/// Bytes that are not uploaded, by topic and partition.
+pub const TIER_PENDING_BYTES: &str = "duramen_tier_pending_bytes";
+/// Age of the oldest record that is not uploaded, or 0.
+pub const TIER_PENDING_SECONDS: &str = "duramen_tier_pending_seconds";
+/// Number of partitions that this node leads and whose uploads fail or are overdue.
+pub const TIER_PARTITIONS_STALLED: &str = "duramen_tier_partitions_stalled";
+/// Estimated time until the disk is full if nothing more is uploaded.
+pub const TIER_DISK_FULL_SECONDS: &str = "duramen_tier_disk_full_seconds";
+
+#[expect(clippy::cast_precision_loss, reason = "gauge values stay far below 2^53")]
+pub(crate) fn partition_tier(tier: &PartitionTier) {
+    let labels = [("topic", tier.topic.clone()), ("partition", tier.partition.to_string())];
+    let age = Duration::from_millis(tier.pending_age_ms.unwrap_or(0));
+    metrics::gauge!(TIER_BYTES, &labels).set(tier.tier_bytes.unwrap_or(0) as f64);
+    metrics::gauge!(TIER_PENDING_BYTES, &labels).set(tier.pending_bytes.unwrap_or(0) as f64);
+    metrics::gauge!(TIER_PENDING_SECONDS, &labels).set(age.as_secs_f64());
+}
+
+pub(crate) fn tier(stalled: u32, disk_full_in_ms: Option<u64>) {
+    metrics::gauge!(TIER_PARTITIONS_STALLED).set(f64::from(stalled));
+    if let Some(ms) = disk_full_in_ms {
+        metrics::gauge!(TIER_DISK_FULL_SECONDS).set(Duration::from_millis(ms).as_secs_f64());
+    }
 }

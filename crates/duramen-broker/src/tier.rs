@@ -4,11 +4,13 @@ mod bucket;
 mod cleanup;
 mod deleted_topics;
 mod job;
+mod report;
 mod schedule;
 mod status;
 mod upload;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use self::bucket::Bucket;
 pub(crate) use self::job::ReplicaTier;
@@ -23,11 +25,17 @@ use crate::options::TierOptions;
 pub struct Tier {
     gate: Arc<Gate>,
     bucket: Option<Arc<Bucket>>,
+    /// The bytes per day that this node's tiered replicas receive.
+    growth_per_day: AtomicU64,
 }
 
 impl Tier {
     pub(crate) fn new(gate: Arc<Gate>, options: Option<TierOptions>, cold: Cold) -> Self {
-        Self { gate, bucket: options.map(|options| Arc::new(Bucket::new(options, cold))) }
+        Self {
+            gate,
+            bucket: options.map(|options| Arc::new(Bucket::new(options, cold))),
+            growth_per_day: AtomicU64::new(0),
+        }
     }
 
     /// The options of this node's store, if it has one.

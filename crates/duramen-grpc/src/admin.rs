@@ -84,7 +84,9 @@ impl AdminService for AdminApi {
         let (session, request) = split(request);
         let index = MetadataIndex::new(request.metadata_index);
         let described = self.broker.topics().describe_topic(&session, &request.name, index).await;
-        answered(described.map(|(topic, index)| translate::topic_reply(topic, index)))
+        let tier = self.broker.tier().describe(&session, Some(request.name.as_str())).await;
+        let reply = described.map(|(topic, index)| translate::topic_reply(topic, index));
+        answered(reply.map(|reply| v1::TopicReply { tier, ..reply }))
     }
 
     async fn move_replica(
@@ -143,7 +145,10 @@ impl AdminService for AdminApi {
         request: Request<v1::DescribeNodeRequest>,
     ) -> Result<Response<v1::DescribeNodeResponse>, Status> {
         let (session, request) = split(request);
-        answered(self.broker.admin().describe_node(&session, request.probe).await.map(report::node))
+        let own = self.broker.admin().describe_node(&session, request.probe).await;
+        let has_tier = request.probe && own.is_ok();
+        let tier = if has_tier { self.broker.tier().describe(&session, None).await } else { None };
+        answered(own.map(|own| report::node(own, tier)))
     }
 
     async fn finalize_cluster(

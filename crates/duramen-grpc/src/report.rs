@@ -4,7 +4,10 @@ use duramen_broker::{DeadLetterReport, NodeDiagnosis, PartitionReport};
 use duramen_proto::v1;
 use duramen_types::NodeId;
 
-pub(crate) fn node(report: NodeDiagnosis) -> v1::DescribeNodeResponse {
+pub(crate) fn node(
+    report: NodeDiagnosis,
+    tier: Option<v1::TierReport>,
+) -> v1::DescribeNodeResponse {
     let narrow = |number| u64::try_from(number).unwrap_or(u64::MAX);
     let topics = report.topics.into_iter().map(|(name, partitions)| v1::TopicReport {
         name,
@@ -31,6 +34,7 @@ pub(crate) fn node(report: NodeDiagnosis) -> v1::DescribeNodeResponse {
         has_hidden_topics: report.has_hidden_topics,
         unenforced_settings: report.unenforced_settings,
         dead_letter_settings: report.dead_letter_settings.into_iter().map(setting).collect(),
+        tier,
     }
 }
 

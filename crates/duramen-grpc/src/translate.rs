@@ -217,7 +217,7 @@ fn replacement(replacement: ReplacementDescription) -> v1::Replacement {
 }
 
 pub(crate) fn topic_reply(described: TopicDescription, index: MetadataIndex) -> v1::TopicReply {
-    v1::TopicReply { topic: Some(topic(described)), metadata_index: index.get() }
+    v1::TopicReply { topic: Some(topic(described)), metadata_index: index.get(), tier: None }
 }
 
 pub(crate) fn cluster(cluster: &ClusterDescription) -> v1::DescribeClusterResponse {

@@ -9,6 +9,7 @@ from shell import DEPLOY, run
     "case",
     [
         ("DuramenPartitionsUnderReplicated", "partitions_under_replicated", 0, 10),
+        ("DuramenTierStalled", "tier_partitions_stalled", 0, 5),
         ("DuramenPeersDown", "peers_down", 0, 5),
         ("DuramenManyConnections", "connections", 80, 5),
         ("DuramenMemoryAlmostFull", "memory_bytes", 90, 5),

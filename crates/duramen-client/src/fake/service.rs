@@ -70,7 +70,7 @@ impl FakeNode {
 
     fn topic(state: &super::State, name: &str) -> Result<v1::TopicReply, ErrorCode> {
         let topic = state.describe(name).ok_or(ErrorCode::UnknownTopic)?;
-        Ok(v1::TopicReply { topic: Some(topic), metadata_index: state.metadata_index })
+        Ok(v1::TopicReply { topic: Some(topic), metadata_index: state.metadata_index, tier: None })
     }
 
     /// Handles one produce request. `None` ends the stream.

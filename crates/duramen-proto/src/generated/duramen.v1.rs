@@ -274,6 +274,9 @@ pub struct TopicReply {
     pub topic: ::core::option::Option<Topic>,
     #[prost(uint64, tag = "2")]
     pub metadata_index: u64,
+    /// Only from `DescribeTopic`, for a tiered topic.
+    #[prost(message, optional, tag = "3")]
+    pub tier: ::core::option::Option<TierReport>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Topic {
@@ -711,6 +714,57 @@ pub struct DescribeNodeResponse {
     /// text. Needs `probe`.
     #[prost(string, repeated, tag = "15")]
     pub unenforced_settings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Absent without tiered topics. Needs `probe`.
+    #[prost(message, optional, tag = "16")]
+    pub tier: ::core::option::Option<TierReport>,
+}
+/// What one node knows about tiered topics. Sizes and `disk_full_in_ms` need the permission to
+/// describe the cluster.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TierReport {
+    /// Whether the node was started with `--tier`.
+    #[prost(bool, tag = "1")]
+    pub has_store: bool,
+    /// An estimate of the time until the node rejects records if nothing more is uploaded.
+    #[prost(uint64, optional, tag = "2")]
+    pub disk_full_in_ms: ::core::option::Option<u64>,
+    /// The partitions that the node leads.
+    #[prost(message, repeated, tag = "3")]
+    pub partitions: ::prost::alloc::vec::Vec<PartitionTier>,
+}
+/// Where the records of a tiered partition are.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PartitionTier {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    /// The first offset on the leader's disk.
+    #[prost(uint64, tag = "3")]
+    pub local_start_offset: u64,
+    /// One past the last uploaded record.
+    #[prost(uint64, tag = "4")]
+    pub tier_end_offset: u64,
+    #[prost(uint64, optional, tag = "5")]
+    pub local_bytes: ::core::option::Option<u64>,
+    /// Some of these bytes are also on disk.
+    #[prost(uint64, optional, tag = "6")]
+    pub tier_bytes: ::core::option::Option<u64>,
+    /// An estimate of the bytes that are not uploaded.
+    #[prost(uint64, optional, tag = "7")]
+    pub pending_bytes: ::core::option::Option<u64>,
+    /// The age of the oldest record that is not uploaded.
+    #[prost(uint64, optional, tag = "8")]
+    pub pending_age_ms: ::core::option::Option<u64>,
+    /// Why the last upload or deletion failed.
+    #[prost(string, optional, tag = "9")]
+    pub last_error: ::core::option::Option<::prost::alloc::string::String>,
+    /// Whether `remote.log.copy.disable` is set.
+    #[prost(bool, tag = "10")]
+    pub paused: bool,
+    /// Whether there is an error, or an upload is long overdue.
+    #[prost(bool, tag = "11")]
+    pub stalled: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeadLetterReport {
