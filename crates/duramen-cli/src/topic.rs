@@ -4,6 +4,7 @@ mod delete;
 mod moves;
 mod partitions;
 mod settings;
+pub(crate) mod tier;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,6 +21,7 @@ use duramen_command::{output, table};
 use duramen_proto::v1;
 use duramen_report::numbers;
 use duramen_report::objects::{ConfigJson, PartitionJson, TopicJson};
+use duramen_report::tier::TierJson;
 use duramen_types::plural;
 use futures::future::join_all;
 
@@ -232,11 +234,11 @@ fn can_lead(leader: NodeId, replicas: &[NodeId], down: &BTreeSet<NodeId>) -> boo
 async fn describe(args: &NameArgs, context: &Context) -> Result<(), CliError> {
     let admin = args.client.connect(context).await?.admin();
     let mut topic = admin.describe_topic(&args.name).await?;
-    let problems = ask_nodes(context, &admin, &mut topic).await;
+    let (problems, tier) = ask_nodes(context, &admin, &mut topic).await;
     if context.json {
-        return output::json(&json_with_problems(topic, &problems));
+        return output::json(&TopicJson { tier, ..json_with_problems(topic, &problems) });
     }
-    print(&topic, &problems)
+    print(&topic, &problems, tier.as_ref())
 }
 
 async fn alter(args: AlterArgs, context: &Context) -> Result<(), CliError> {
@@ -287,11 +289,15 @@ async fn alter(args: AlterArgs, context: &Context) -> Result<(), CliError> {
 type Problems = Vec<(PartitionId, NodeId, String)>;
 
 /// Adds information that only leaders have: the offsets of their partitions and the in-sync
-/// replicas. Returns the problems that nodes have reported for their replicas. If a node does not
-/// respond in time, the earlier information is kept.
-async fn ask_nodes(context: &Context, admin: &Admin, topic: &mut TopicDescription) -> Problems {
-    let mut problems = Problems::new();
-    let Ok(cluster) = admin.describe_cluster().await else { return problems };
+/// replicas. Returns the problems that nodes have reported for their replicas, and the tier. If a
+/// node does not respond in time, the earlier information is kept.
+async fn ask_nodes(
+    context: &Context,
+    admin: &Admin,
+    topic: &mut TopicDescription,
+) -> (Problems, Option<TierJson>) {
+    let (mut problems, mut tiers) = (Problems::new(), Vec::new());
+    let Ok(cluster) = admin.describe_cluster().await else { return (problems, None) };
     let holders: BTreeSet<NodeId> = topic
         .partitions
         .iter()
@@ -300,12 +306,14 @@ async fn ask_nodes(context: &Context, admin: &Admin, topic: &mut TopicDescriptio
     let nodes = cluster.nodes.iter().filter(|node| node.alive && holders.contains(&node.id));
     let asked = nodes.map(|node| async {
         let admin = DirectAdmin::new(context, &node.address, limits::DESCRIBE_LEADER).ok()?;
-        Some((node.id, admin.describe_topic(&topic.name).await.ok()??))
+        let reply = admin.topic_reply(&topic.name).await.ok()?;
+        Some((node.id, reply.topic?, reply.tier))
     });
-    for (node, theirs) in join_all(asked).await.into_iter().flatten() {
+    for (node, theirs, report) in join_all(asked).await.into_iter().flatten() {
         if theirs.id != topic.id.as_bytes()[..] {
             continue;
         }
+        tiers.extend(report.map(tier::report));
         for told in theirs.partitions {
             let known = topic.partitions.iter_mut().find(|known| known.id.get() == told.id);
             let Some(known) = known else { continue };
@@ -318,7 +326,7 @@ async fn ask_nodes(context: &Context, admin: &Admin, topic: &mut TopicDescriptio
         }
     }
     problems.sort();
-    problems
+    (problems, TierJson::merge(tiers))
 }
 
 /// Adds the information of the leader. The leader may not know yet that a replacement has started
@@ -337,7 +345,11 @@ fn merge_leader_view(known: &mut PartitionDescription, node: NodeId, told: v1::P
     }
 }
 
-fn print(topic: &TopicDescription, problems: &Problems) -> Result<(), CliError> {
+fn print(
+    topic: &TopicDescription,
+    problems: &Problems,
+    tier: Option<&TierJson>,
+) -> Result<(), CliError> {
     let TopicDescription { name, id, replication_factor, partitions, config } = topic;
     let layout = layout(partitions.len(), *replication_factor);
     output::line(&format!("{name}: {layout}, id {id}\n"))?;
@@ -369,6 +381,9 @@ fn print(topic: &TopicDescription, problems: &Problems) -> Result<(), CliError> 
         ))?;
     }
     output::line("")?;
+    if let Some(tier) = tier {
+        tier::print(tier)?;
+    }
     if config.is_empty() {
         return output::line("the configuration is hidden without the permission describe-configs");
     }
@@ -422,6 +437,7 @@ fn json_with_problems(topic: TopicDescription, problems: &Problems) -> TopicJson
             .map(|partition| partition_json(partition, problems))
             .collect(),
         config: config.collect(),
+        tier: None,
     }
 }
 

@@ -54,10 +54,14 @@ impl DirectAdmin {
 
     /// Describes a topic as seen by the node.
     pub async fn describe_topic(&self, name: &str) -> Result<Option<v1::Topic>, String> {
+        self.topic_reply(name).await.map(|reply| reply.topic)
+    }
+
+    /// Describes a topic and its tier as seen by the node.
+    pub async fn topic_reply(&self, name: &str) -> Result<v1::TopicReply, String> {
         let mut client = self.client.clone();
         let request = v1::DescribeTopicRequest { name: name.to_owned(), metadata_index: 0 };
         said(self.within(client.describe_topic(self.request(request))).await)
-            .map(|reply| reply.topic)
     }
 
     /// Checks whether the node could create such a topic now, without creating it.

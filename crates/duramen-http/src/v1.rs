@@ -22,6 +22,7 @@ mod reset;
 mod route;
 mod schemas;
 mod session;
+mod tier;
 mod time;
 mod topics;
 mod transactions;

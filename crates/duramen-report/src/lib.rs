@@ -8,5 +8,6 @@ pub mod escape;
 pub mod numbers;
 pub mod objects;
 pub mod shell;
+pub mod tier;
 
 pub use duramen_types::time;

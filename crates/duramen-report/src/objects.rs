@@ -10,6 +10,8 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::tier::TierJson;
+
 /// The cluster according to one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterJson {
@@ -52,6 +54,9 @@ pub struct TopicJson {
     pub replication_factor: u32,
     pub partitions: Vec<PartitionJson>,
     pub config: Vec<ConfigJson>,
+    /// Only for a tiered topic.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tier: Option<TierJson>,
 }
 
 /// A partition of a topic.

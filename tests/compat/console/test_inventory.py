@@ -73,6 +73,19 @@ def test_keys_logical_types_and_protobuf_are_decoded_and_found(page, nodes, api,
     page.open(f"explain?topic={name}&group={name}&by=key&key=pay-3", "Show the record")
 
 
+def test_tiered_topic_shows_its_uploads(page, tmp_path):
+    cluster = Cluster(1, "--tier", str(tmp_path))
+    try:
+        page.url = cluster.nodes[1]["console"]
+        config = {"remote.storage.enable": "true", "remote.log.copy.disable": "true"}
+        Api(cluster.nodes[1]["http"]).post("/v1/topics", {"name": "history", "config": config})
+        page.open("topics/history", "Tiered storage")
+        page.until(lambda: column(page, "Tiers", "Uploads") == ["paused"])
+    finally:
+        page.driver.get("about:blank")
+        cluster.stop()
+
+
 def test_topology_and_connections_of_an_amqp_client_are_shown(page, audit):
     cluster = Cluster(1)
     try:

@@ -8,8 +8,10 @@ import { api, send } from "../page.js";
 import {
   badge,
   button,
+  bytes,
   bytesPerSecond,
   count,
+  duration,
   empty,
   linkButton,
   notice,
@@ -43,9 +45,10 @@ export function show(page, name, tab) {
   if (tab === "groups") return addGroups(page, ["topics", name, "groups"]);
   if (isSettings) return void page.live(() => page.get(path), drawSettings, 5000);
   const pager = new Pager(() => live.redraw());
+  const tierPager = new Pager(() => live.redraw());
   const live = page.live(
     () => Promise.all([page.get(path), page.get(api(["topics", name, "history"]))]),
-    ([topic, history]) => draw(topic, history, pager),
+    ([topic, history]) => html`${draw(topic, history, pager)}${topic.tier && drawTier(topic.tier, tierPager)}`,
     2000,
   );
 }
@@ -86,6 +89,35 @@ function draw(topic, history, pager) {
     ]),
     button("Change partitions or replicas", () => resize(topic), "small"),
   )}`;
+}
+
+/** @param {NonNullable<Topic["tier"]>} tier @param {Pager} pager */
+function drawTier({ partitions, disk_full_in_ms }, pager) {
+  const stalled = partitions.find((one) => one.stalled);
+  const warning =
+    stalled &&
+    notice(
+      "warning",
+      `The tier of partition ${stalled.partition} is stalled`,
+      stalled.last_error ?? "The upload is overdue.",
+    );
+  return section(
+    "Tiered storage",
+    html`${warning}${stats([
+      ["On disk", bytes(sum(partitions.map((one) => one.local_bytes)))],
+      ["In the tier", bytes(sum(partitions.map((one) => one.tier_bytes)))],
+      ["Not uploaded", bytes(sum(partitions.map((one) => one.pending_bytes)))],
+      ["Without uploads, a disk is full in", duration(disk_full_in_ms)],
+    ])}${pager.table("Tiers", partitions, [
+      ["Partition", (one) => `${one.topic}/${one.partition}`],
+      ["Uploads", (one) => (one.stalled ? badge("warning", "stalled") : one.paused ? "paused" : "on")],
+      ["Disk start", (one) => count(one.local_start_offset), "number minor"],
+      ["On disk", (one) => bytes(one.local_bytes), "number minor"],
+      ["Tier end", (one) => count(one.tier_end_offset), "number minor"],
+      ["In the tier", (one) => bytes(one.tier_bytes), "number"],
+      ["Oldest not uploaded", (one) => duration(one.pending_age_ms), "number"],
+    ])}`,
+  );
 }
 
 /** @param {Topic} topic */

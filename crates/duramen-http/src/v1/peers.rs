@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::route::Reply;
 use super::{
     ApiError, Context, connections, groups, history, nodes, offsets, partitions, problems, reset,
+    tier,
 };
 use crate::limits;
 
@@ -150,6 +151,7 @@ async fn dispatch(broker: &Broker, session: &Session, question: &[u8]) -> Reply<
         partitions::States::NAME => answer::<partitions::States>,
         problems::Diagnose::NAME => answer::<problems::Diagnose>,
         reset::Apply::NAME => answer::<reset::Apply>,
+        tier::Describe::NAME => answer::<tier::Describe>,
         _ => return Err(ApiError::invalid("the node is too old for this request")),
     };
     answer(broker, session, json).await

@@ -158,6 +158,7 @@ pub(super) async fn delete(context: Context, _: Nothing, _: Nothing) -> Reply<De
 pub(super) async fn topic_json(context: &Context, topic: TopicDescription) -> Reply<TopicJson> {
     let _turn = context.shared.start_survey().await?;
     let (merged, _) = merged(context, [topic.name.clone()].into()).await?;
+    let tier = super::tier::of_topic(context, &topic.name).await?;
     let config = |ConfigValue { name, value, explicit, documentation }| ConfigJson {
         name: name.into(),
         value,
@@ -170,6 +171,7 @@ pub(super) async fn topic_json(context: &Context, topic: TopicDescription) -> Re
         replication_factor: topic.replication_factor,
         partitions: merged.into_iter().flat_map(|it| it.partitions).map(partition_json).collect(),
         config: topic.config.into_iter().map(config).collect(),
+        tier,
     })
 }
 
