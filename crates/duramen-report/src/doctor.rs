@@ -8,6 +8,7 @@ mod nodes;
 mod partitions;
 #[cfg(test)]
 mod tests;
+mod tier;
 mod workloads;
 
 use std::time::Duration;
@@ -19,6 +20,7 @@ pub use self::findings::{Findings, FindingsJson};
 pub use self::workloads::{CHECKED_QUEUES, Workloads};
 use crate::numbers::count;
 use crate::objects::{ClusterJson, GroupJson, NodeJson, ReasonJson};
+use crate::tier::TierReport;
 
 /// The time before the nodes are asked again, if [`needs_second_look`].
 pub const SECOND_LOOK: Duration = Duration::from_millis(500);
@@ -56,6 +58,8 @@ pub struct NodeReport {
     pub dead_letter_settings: Vec<DeadLetterReport>,
     #[serde(default)]
     pub unenforced_settings: Vec<String>,
+    #[serde(default)]
+    pub tier: Option<TierReport>,
 }
 
 /// A dead-letter setting in a [`NodeReport`].
@@ -129,6 +133,7 @@ pub fn diagnose(
     nodes::check(nodes, &mut findings);
     partitions::check(nodes, earlier, &mut findings);
     check_settings(nodes, &mut findings);
+    tier::check(nodes, &mut findings);
     for GroupHealth { group, lag_records, is_empty, stuck, .. } in groups {
         let (check, text) = match stuck {
             Some(reason) => (checks::GROUP_STUCK, reason.text.clone()),

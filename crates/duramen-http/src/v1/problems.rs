@@ -93,6 +93,7 @@ impl Question for Diagnose {
 
     async fn answer(&self, broker: &Broker, session: &Session) -> Reply<Diagnosis> {
         let own = broker.admin().describe_node(session, true).await?;
+        let tier = super::tier::report(broker, session, None).await;
         let cluster = broker.admin().describe_cluster(session, MetadataIndex::ZERO).await?;
         let partition = |it: duramen_broker::PartitionReport| PartitionReport {
             id: it.id.get(),
@@ -121,6 +122,7 @@ impl Question for Diagnose {
             has_hidden_topics: own.has_hidden_topics,
             unenforced_settings: own.unenforced_settings,
             dead_letter_settings: own.dead_letter_settings.into_iter().map(setting).collect(),
+            tier,
         };
         Ok(Diagnosis {
             metadata_index: cluster.metadata_index.get(),

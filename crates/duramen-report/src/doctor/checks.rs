@@ -104,6 +104,27 @@ pub(super) const DISK_LOW: Check = Check {
     advice: "lower retention.ms or retention.bytes, enlarge the disks, or add a node",
 };
 
+pub(super) const TIER_MISSING: Check = Check {
+    severity: Severity::Warning,
+    name: "tier-missing",
+    problem: "nodes have no object store, but topics are tiered",
+    advice: "restart them with the same --tier URL as the other nodes",
+};
+
+pub(super) const TIER_STALLED: Check = Check {
+    severity: Severity::Warning,
+    name: "tier-stalled",
+    problem: "uploads or deletions in the object store fail or are overdue",
+    advice: "check the store, the nodes' credentials and --tier-upload-rate",
+};
+
+pub(super) const TIER_PAUSED: Check = Check {
+    severity: Severity::Note,
+    name: "tier-paused",
+    problem: "uploads are paused, so new records stay on the disks",
+    advice: "duramen topic alter TOPIC --config remote.log.copy.disable=false",
+};
+
 pub(super) const CERTIFICATE: Check = Check {
     severity: Severity::Warning,
     name: "certificate",

@@ -1,6 +1,7 @@
 //! Tests the findings for constructed answers.
 
 use super::*;
+use crate::tier::PartitionTierJson;
 
 /// Returns four healthy nodes. The first three have the replicas and the votes, and node 1 leads.
 fn healthy(partitions: u32) -> Vec<SurveyedNode> {
@@ -199,4 +200,17 @@ fn dead_letter_settings_without_a_working_owner_are_listed_once() {
     let lines = |check| Vec::from_iter(findings.0[&check].iter().map(|it| it.1.as_str()));
     assert_eq!(lines(checks::DEAD_LETTER_OWNER), ["jobs: dead.letters=failed"]);
     assert_eq!(lines(checks::DEAD_LETTERS_HELD), ["jobs: dead.letters=failed: no permission"]);
+}
+
+#[test]
+fn each_problem_of_a_tier_has_one_finding() {
+    let tiered = |has_store, paused, stalled| {
+        let partitions = vec![PartitionTierJson { paused, stalled, ..Default::default() }];
+        let tier = TierReport { has_store, disk_full_in_ms: Some(1), partitions };
+        reported(|it| it.tier = Some(tier))
+    };
+    assert_eq!(tiered(true, false, false), "");
+    assert_eq!(tiered(false, false, false), "tier-missing");
+    assert_eq!(tiered(true, true, false), "tier-paused");
+    assert_eq!(tiered(true, true, true), "tier-stalled");
 }
