@@ -174,9 +174,12 @@ def test_each_node_deletes_its_spent_setup_token(tmp_path):
 
 def test_topic_list_and_produce_notice_a_lost_majority(three):
     three.run("topic lead orders --partition 0 --to 1", "")
+    # A new producer could not get its id without a majority.
+    producer = three.spawn("produce orders --delivery-timeout 5s", stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
+    print("a", file=producer.stdin, flush=True)
+    wait_for(lambda: three.run("consume orders", "") == "a")
     kill(three, 3)
     kill(three, 2)
     wait_for(lambda: sum(it["alive"] for it in three.json("cluster describe", "")["nodes"]) == 1)
     assert re.search(r"orders +1 +3 +1 ", three.run("topic list", ""))
-    (three.home / "input").write_text("a\n")
-    assert "no acknowledgement yet: only 1 of 3 nodes is up" in three.run("produce orders --file input --delivery-timeout 5s", "", code=1)
+    assert "no acknowledgement yet: only 1 of 3 nodes is up" in producer.communicate("b\n", timeout=PATIENCE)[1]
