@@ -20,7 +20,7 @@ HERE = Path(__file__).resolve().parent
 CACHE = HERE.parents[2] / "target/compat/servicebus-samples-source"
 VERSION = version("azure-servicebus")
 PACKAGE = f"azure_servicebus-{VERSION}"
-# The samples of lock renewal sleep for five minutes.
+# The samples of lock renewal sleep for up to eight minutes.
 SECONDS = 600
 
 
@@ -43,9 +43,12 @@ def prepare(connection, name):
         admin.create_queue(name)
         admin.create_queue(sessions, requires_session=True)
         admin.create_topic(topic)
-        admin.create_subscription(topic, "all")
+        admin.create_subscription(topic, "all", requires_session=name.startswith("list_sessions"))
         if name.startswith(("receive_", "sample_code", "failure_")):
             send(client, topic if "subscription" in name else name, *"0123456789")
+        if name.startswith("list_sessions"):
+            for entity in [sessions, topic]:
+                send(client, entity, "0", session_id="session")
     values = {"CONNECTION_STR": connection, "FULLY_QUALIFIED_NAMESPACE": parse_connection_string(connection).fully_qualified_namespace}
     values |= {"QUEUE_NAME": name, "SESSION_QUEUE_NAME": sessions, "SESSION_ID": "session", "TOPIC_NAME": topic, "SUBSCRIPTION_NAME": "all"}
     values |= {"SAS_POLICY": "dummy", "SAS_KEY": "dummy"}
