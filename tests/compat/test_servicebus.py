@@ -4,6 +4,7 @@ import asyncio
 import json
 import os
 import signal
+import subprocess
 import uuid
 from datetime import UTC, datetime, timedelta
 
@@ -12,7 +13,7 @@ from azure.servicebus import NEXT_AVAILABLE_SESSION, ServiceBusMessage, ServiceB
 from azure.servicebus import exceptions as errors
 from azure.servicebus.amqp import AmqpAnnotatedMessage
 from conftest import Cluster
-from secured import wait_for
+from secured import PROGRAM, wait_for
 from servicebus_helpers import admin_client, bus_client, peek, receive, send, texts, without_client_pauses  # noqa: F401
 from signing import run
 
@@ -144,7 +145,7 @@ def test_expired_lock_is_lost(cluster, client, name):
         slow.complete_message(stale)
 
 
-def test_dead_letter_has_its_reason(client, receiver, name):
+def test_dead_letter_has_its_reason(cluster, client, receiver, name):
     send(client, name, "a")
     receiver.dead_letter_message(receive(receiver)[0], reason="invalid", error_description="no address")
     dead = client.get_queue_receiver(name, sub_queue=DEAD)
@@ -152,6 +153,7 @@ def test_dead_letter_has_its_reason(client, receiver, name):
     assert (str(message), message.dead_letter_reason, message.dead_letter_error_description) == ("a", "invalid", "no address")
     dead.complete_message(message)
     assert peek(receiver) == peek(dead) == []
+    assert "1 moved" in subprocess.check_output([PROGRAM, "queue", "describe", name, "--servers", cluster.grpc], text=True)
 
 
 @pytest.mark.parametrize("subscriptions", ["", "ab"], ids=["queue", "topic"])

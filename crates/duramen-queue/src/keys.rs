@@ -43,7 +43,9 @@ pub const DEAD_LETTERS: Key<DeadLetters> =
     key("dead.letters", "keep", "keep, drop or the name of a topic that receives copies");
 /// How long dead letters are kept.
 pub const DEAD_RETENTION: Key<Span> =
-    key("dead.retention", "30d", "a duration from 1s, or unlimited");
+    key("dead.retention", "30d", "a duration from 1s, unlimited, or until-copied");
+/// As `dead.retention`: a dead letter moves to the dead-letter topic. Needs feature level 12.
+pub const UNTIL_COPIED: &str = "until-copied";
 /// Which messages are delivered in order.
 pub const ORDER: Key<ByKey> = key("order", "none", "none, key or header:NAME");
 /// Whether a dead letter holds up the later messages of its key.

@@ -113,6 +113,8 @@ pub struct Policy {
     /// Whether workers lock keys.
     pub has_sessions: bool,
     pub(crate) is_strict: bool,
+    /// Whether a dead letter ends with its copy.
+    pub moves_dead_letters: bool,
 }
 
 impl Policy {
@@ -127,7 +129,10 @@ impl Policy {
             get.value(keys::DEAD_LETTERS, |text| (!text.is_empty()).then_some(text))?;
         let lease = |text| duration(text).filter(|it| LEASES.contains(it));
         let window = |text| limit(text, "off", HOUR_MS);
+        let moves_dead_letters = keys::DEAD_RETENTION.text(settings) == keys::UNTIL_COPIED;
+        let without_limit = if moves_dead_letters { keys::UNTIL_COPIED } else { keys::UNLIMITED };
         let policy = Self {
+            moves_dead_letters,
             queue: queue.to_owned(),
             start: get.value(keys::START, start)?,
             lease: get.value(keys::LEASE, lease)?,
@@ -136,7 +141,7 @@ impl Policy {
             drops_dead_letters: dead_letters == "drop",
             dead_letter_topic: keys::DEAD_LETTERS.topic(settings).map(str::to_owned),
             dead_retention_ms: get
-                .value(keys::DEAD_RETENTION, |text| limit(text, "unlimited", CENTURY_MS))?,
+                .value(keys::DEAD_RETENTION, |text| limit(text, without_limit, CENTURY_MS))?,
             order: get.value(keys::ORDER, order)?,
             parks: get.value(keys::POISON, |text| either(text, "park", "skip"))?,
             filter: match get.value(keys::FILTER, Some)? {

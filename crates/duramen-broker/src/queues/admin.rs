@@ -286,7 +286,9 @@ impl Queues {
         if keys::OF_LEVEL_NINE.iter().any(|key| queue.settings.contains_key(*key)) {
             local.metadata().state().require(FeatureLevel::NINE)?;
         }
-        if keys::OF_LEVEL_TWELVE.iter().any(|key| queue.settings.contains_key(*key)) {
+        if policy.moves_dead_letters
+            || keys::OF_LEVEL_TWELVE.iter().any(|key| queue.settings.contains_key(*key))
+        {
             local.metadata().state().require(FeatureLevel::TWELVE)?;
         }
         if policy.has_sessions {

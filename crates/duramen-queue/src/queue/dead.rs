@@ -48,7 +48,7 @@ impl Queue {
         self.set(round, offset, Message { state, ..message });
     }
 
-    /// Adds copies of new dead letters to the outbox. The dead letters stay in the ledger. While
+    /// Adds copies of new dead letters to the outbox. They usually stay in the ledger. While
     /// the owner of the setting lacks the permission or exceeds its quota, the copies wait.
     pub(super) fn copy_dead_letters(&mut self, round: &mut Round<'_>) -> Result<(), ReadError> {
         while round.has_budget(Phase::Prepare)
@@ -87,6 +87,10 @@ impl Queue {
                 }
                 round.partition.charge_copy(sponsor, copy.record.memory_bytes());
                 round.output_to_topic(topic, copy.record);
+                if self.policy.moves_dead_letters {
+                    self.end(round, offset, End::Moved);
+                    continue;
+                }
             }
             let state = State::Dead { cause, at, needs_copy: false };
             self.set(round, offset, Message { state, ..message });

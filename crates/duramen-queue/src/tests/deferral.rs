@@ -114,3 +114,13 @@ fn holder_of_a_session_can_repeat_a_recall() {
         assert_eq!(queue.take_by(Call::Recall(vec![at(0)], Some(lock.clone()))), [0]);
     }
 }
+
+#[test]
+fn dead_letter_moves_only_if_its_topic_exists() {
+    for (topic, moved) in [("out", 1), ("missing", 0)] {
+        let mut queue =
+            Harness::new(&format!("dead.letters={topic}; dead.retention=until-copied"), &["a"]);
+        queue.work(1, reject("bad"));
+        assert_eq!((queue.ended(End::Moved), queue.summary().dead), (moved, 1 - moved));
+    }
+}

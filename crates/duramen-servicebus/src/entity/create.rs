@@ -45,6 +45,7 @@ pub(crate) fn defaults(name: &str, path: &str) -> Settings {
         keys::MAX_DELIVERIES.with(10),
         keys::LEASES.with("strict"),
         keys::POISON.with(Skip),
+        (keys::DEAD_RETENTION.name().to_owned(), keys::UNTIL_COPIED.to_owned()),
         (NAME.to_owned(), path.to_owned()),
     ]);
     all.extend(
