@@ -139,7 +139,7 @@ impl Queue {
             } else {
                 self.dead_letter(round, offset, message, DeadCause::Rejected);
                 let error = format!(
-                    "a session needs a key of at most {} bytes",
+                    "a session needs a key, which is missing or has more than {} bytes",
                     limits::SESSION_NAME_BYTES_MAX
                 );
                 round.attach(self.id, offset, Attachment::Error(error));
