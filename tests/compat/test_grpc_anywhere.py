@@ -205,6 +205,7 @@ def test_consume_names_the_mistakes_of_its_client(servers, name):
     fill(server, name, 1, partitions=1)
     assert "invalid start" in Stream(server, "Consumer", "Consume").send(commit=1).failure()
     assert "invalid topics" in consume(server, name, topics=[]).failure()
+    assert "invalid topics" in consume(server, name, topics=["a, b"]).failure()
     assert "invalid group" in consume(server, name, group="").failure()
     assert "invalid pattern" in consume(server, name, pattern="(").failure()
     assert "invalid max_processing_ms" in consume(server, name, max_processing_ms=2**32 - 1).failure()

@@ -34,6 +34,12 @@ impl Start {
         }
         // A member that cannot read would take partitions from the others first.
         for topic in &wire.topics {
+            if !topic.starts_with("__") && !duramen_metadata::is_topic_name(topic) {
+                return Err(invalid(
+                    "topics",
+                    "must be names of letters, digits, '.', '_' and '-'",
+                ));
+            }
             client.session.authorize(Operation::Read, Resource::Topic(topic))?;
         }
         let start = Self {
