@@ -1,0 +1,168 @@
+"""Checks that records leave the disks for an S3 server, and that every kind of reader gets them back."""
+
+import json
+import os
+import subprocess
+import threading
+import time
+from contextlib import closing
+from datetime import UTC, datetime
+from pathlib import Path
+
+import boto3
+import pytest
+from confluent_kafka import Consumer, Producer, TopicPartition
+from conftest import Cluster
+from http_api import Api
+from moto.server import create_backend_app
+from werkzeug import Request, Response
+from werkzeug.serving import make_server
+
+TOPIC = "history"
+RECORDS = [(offset, f"{offset:04}" * 1000) for offset in range(200)]
+# The records before this offset have left all disks.
+COLD = 100
+FIRST_SECOND = int(time.time()) - 3600
+TIER = ["--tier=s3://tier/some/prefix", "--tier-interval=1s", "--tier-object-bytes=100000"]
+TIERED = ["--config=remote.storage.enable=true", "--config=local.retention.bytes=65536"]
+
+
+def iso(second):
+    return datetime.fromtimestamp(second, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+
+
+class Cloud:
+    """moto's S3, which here accepts only the short-lived tokens of a container's role."""
+
+    def __init__(self):
+        self.s3 = create_backend_app("s3")
+        self.expiries = {}
+        self.uploaders = set()
+
+    @Request.application
+    def __call__(self, request):
+        if request.path == "/credentials":
+            token, expiry = os.urandom(8).hex(), int(time.time()) + 4
+            self.expiries[token] = expiry
+            return Response(json.dumps({"AccessKeyId": "dummy", "SecretAccessKey": "dummy", "Token": token, "Expiration": iso(expiry)}))
+        token = request.headers.get("x-amz-security-token")
+        if token != "setup" and self.expiries.get(token, 0) < time.time():
+            return Response("<Error><Code>ExpiredToken</Code></Error>", 400)
+        if request.method == "PUT":
+            self.uploaders.add(token)
+        return self.s3
+
+
+@pytest.fixture(scope="module")
+def cloud(tmp_path_factory):
+    cloud = Cloud()
+    server = make_server("127.0.0.1", 0, cloud, threaded=True)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    url = f"http://127.0.0.1:{server.port}"
+    identity = tmp_path_factory.mktemp("role") / "token"
+    identity.write_text("dummy")
+    with pytest.MonkeyPatch.context() as patch:
+        for name in [it for it in os.environ if it.startswith("AWS_")]:
+            patch.delenv(name)
+        patch.setenv("AWS_ENDPOINT_URL", url)
+        patch.setenv("AWS_ALLOW_HTTP", "true")
+        patch.setenv("AWS_METADATA_ENDPOINT", url)
+        patch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+        patch.setenv("AWS_CONTAINER_CREDENTIALS_FULL_URI", f"{url}/credentials")
+        patch.setenv("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", str(identity))
+        boto3.Session("dummy", "dummy", "setup", "us-east-1").client("s3", endpoint_url=url).create_bucket(Bucket="tier")
+        yield cloud
+    server.shutdown()
+
+
+def run(cluster, *arguments):
+    command = [os.environ.get("DURAMEN", "duramen"), *arguments]
+    done = subprocess.run(command, input="", env={**os.environ, "DURAMEN_SERVERS": cluster.grpc}, capture_output=True, text=True, timeout=60)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+def pairs(text):
+    return [(int(offset), value) for offset, value in map(str.split, text.splitlines())]
+
+
+def consume(cluster, topic, *options):
+    return pairs(run(cluster, "consume", topic, "--print-offset", *options))
+
+
+def wait_for(what, condition):
+    deadline = time.monotonic() + 60
+    while not condition():
+        assert time.monotonic() < deadline, f"waited too long for {what}"
+        time.sleep(0.1)
+
+
+def write_cold(cluster, topic):
+    run(cluster, "topic", "create", topic, "--config=segment.bytes=65536", *TIERED)
+    producer = Producer({"bootstrap.servers": cluster.kafka, "enable.idempotence": True, "batch.num.messages": 5})
+    for offset, value in RECORDS:
+        producer.produce(topic, value, timestamp=(FIRST_SECOND + offset) * 1000)
+    assert producer.flush(30) == 0
+    topic_id = json.loads(run(cluster, "topic", "describe", topic, "--json"))["id"]
+
+    def is_trimmed(node):
+        try:
+            data = b"".join(it.read_bytes() for it in Path(node["dir"]).glob(f"partitions/{topic_id}-*/*.log"))
+        except FileNotFoundError:
+            return False
+        return min((offset for offset, value in RECORDS if value.encode() in data), default=0) >= COLD
+
+    wait_for("records to leave the disks", lambda: all(map(is_trimmed, cluster.nodes.values())))
+
+
+@pytest.fixture(scope="module")
+def cluster(cloud, request):
+    started = Cluster(3, *TIER)
+    request.addfinalizer(started.stop)
+    write_cold(started, TOPIC)
+    return started
+
+
+def test_command_reads_by_offset_and_time(cluster):
+    assert consume(cluster, TOPIC, "--since", iso(FIRST_SECOND + 62)) == RECORDS[62:]
+    assert consume(cluster, TOPIC, "--offset=37") == RECORDS[37:]
+    assert consume(cluster, TOPIC) == RECORDS
+
+
+def test_kafka_client_reads_by_offset_and_time(cluster, name):
+    with closing(Consumer({"bootstrap.servers": cluster.kafka, "group.id": name, "auto.offset.reset": "error", "check.crcs": True})) as consumer:
+        assert consumer.get_watermark_offsets(TopicPartition(TOPIC, 0), 30) == (0, len(RECORDS))
+        assert consumer.offsets_for_times([TopicPartition(TOPIC, 0, (FIRST_SECOND + 62) * 1000)], 30)[0].offset == 62
+        for first in (62, 0):
+            consumer.assign([TopicPartition(TOPIC, 0, first)])
+            assert [(it.offset(), it.value().decode()) for it in consumer.consume(len(RECORDS) - first, 30)] == RECORDS[first:]
+
+
+def test_json_api_reads_by_offset_and_time(cluster):
+    for first, query in [(0, {}), (37, {"partition": 0, "offset": 37}), (62, {"since": iso(FIRST_SECOND + 62)})]:
+        records, _ = Api(cluster.nodes[1]["http"]).read(TOPIC, limit=len(RECORDS), **query)
+        assert [(it["offset"], it["value"]) for it in records] == RECORDS[first:]
+
+
+def test_queue_delivers_a_cold_backlog(cluster, name, tmp_path):
+    run(cluster, "queue", "create", name, "--topic", TOPIC, "--set=start=earliest")
+    run(cluster, "queue", "work", name, f"--count={len(RECORDS)}", "--concurrency=8", "--", "sh", "-c", 'cat >> "$0/$DURAMEN_OFFSET"', tmp_path)
+    assert sorted((int(it.name), it.read_text()) for it in tmp_path.iterdir()) == RECORDS
+
+
+def test_backup_contains_cold_records(cluster, request, tmp_path):
+    run(cluster, "backup", "s3://tier/backup")
+    # This cluster's own store is empty, so the records must come from the backup.
+    new = Cluster(1, f"--tier={tmp_path}")
+    request.addfinalizer(new.stop)
+    run(new, "restore", "s3://tier/backup")
+    assert consume(new, TOPIC) == RECORDS
+    assert consume(new, TOPIC, "--since", iso(FIRST_SECOND + 62)) == RECORDS[62:]
+
+
+def test_expired_credentials_are_renewed(cluster, cloud, name):
+    old = dict(cloud.expiries)
+    wait_for("the tokens to expire", lambda: time.time() > max(old.values()))
+    write_cold(cluster, name)
+    assert consume(cluster, name) == RECORDS
+    assert cloud.uploaders - {"setup", *old}
