@@ -1,0 +1,3 @@
+module duramen/standin
+
+go 1.25.0
