@@ -1,6 +1,7 @@
 //! The reads of a backup that ordinary clients do not need: stored settings, ledgers, and the
 //! progress of compaction.
 
+mod objects;
 pub(crate) mod restore;
 mod security;
 

@@ -109,6 +109,25 @@ impl BackupService for BackupApi {
         Err(served_directly())
     }
 
+    async fn export_objects(
+        &self,
+        request: Request<v1::ExportObjectsRequest>,
+    ) -> Reply<v1::ExportObjectsResponse> {
+        let (session, request) = split(request);
+        let name = partition_name(request.partition).map_err(|it| status(&it))?;
+        let list = self.broker.backup().export_objects(&session, &name).await;
+        answered(list.map(|list| v1::ExportObjectsResponse { list }))
+    }
+
+    async fn check_objects(
+        &self,
+        request: Request<v1::CheckObjectsRequest>,
+    ) -> Reply<v1::CheckObjectsResponse> {
+        let (session, request) = split(request);
+        let checked = self.broker.backup().check_objects(&session, &request.list).await;
+        answered(checked.map(|()| v1::CheckObjectsResponse {}))
+    }
+
     async fn restore_topic(
         &self,
         request: Request<v1::RestoreTopicRequest>,
@@ -210,6 +229,7 @@ async fn restore(
 ) -> Result<v1::RestorePartitionResponse, BrokerError> {
     let step = match request.step.ok_or_else(|| translate::invalid("step", "must be set"))? {
         Step::SkipTo(offset) => RestoreStep::SkipTo(Offset::new(offset)),
+        Step::Adopt(list) => RestoreStep::Adopt(list),
         Step::Batches(batches) => RestoreStep::Batches(batches),
         Step::ImportedBatches(batches) => RestoreStep::Imported(batches),
         Step::Page(it) => RestoreStep::Page(it.queue, it.page),

@@ -15,7 +15,7 @@ use duramen_metadata::{
 use duramen_node::{find_fresh, wait_formed};
 use duramen_queue::limits::RESTORED_COUNT_MAX;
 use duramen_queue::{Destination, ImportTarget, Ledgers};
-use duramen_raft::tier::{Change, List};
+use duramen_raft::tier::Change;
 use duramen_raft::{Batches, Proposal, RaftGroup, Restored};
 use duramen_record::{Batch, Compression, split_batches};
 use duramen_types::{
@@ -23,11 +23,10 @@ use duramen_types::{
 };
 use tokio::time::timeout;
 
-use super::{Backup, find_ledger};
+use super::{Backup, find_ledger, objects};
 use crate::access::authorize::{Operation, Resource};
 use crate::access::serving_node::ServingNode;
 use crate::access::session::Session;
-use crate::cold::TierError;
 use crate::error::{BrokerError, refused};
 use crate::limits;
 use crate::log::Log;
@@ -253,27 +252,17 @@ impl<'a> Target<'a> {
     }
 
     async fn adopt(&mut self, list: &[u8]) -> Result<(), BrokerError> {
-        self.local.metadata().state().require(FeatureLevel::THIRTEEN)?;
         let invalid = |rule: &'static str| BrokerError::invalid("list", rule);
-        let list = List::decode(list).ok_or_else(|| invalid("is damaged"))?;
+        let list = objects::decode_foreign(self.local, list)?;
         if !TierConfig::is_enabled(&self.local.find_by_id(self.id)?.topic.settings) {
             return Err(invalid("needs a tiered topic: start every node with --tier URL"));
-        }
-        // This cluster would delete the objects together with their original topic.
-        if list.items.iter().any(|it| it.owner.cluster == self.local.host.identity().cluster) {
-            return Err(invalid("must belong to another cluster"));
         }
         match self.group.tier() {
             Some(known) if known.offsets() == list.offsets() => return Ok(()),
             None if list.end == self.end_offset && list.end == self.group.local_start_offset() => {}
             _ => return Err(invalid("must follow a skip to its end")),
         }
-        if let Some(last) = list.items.last() {
-            // This shows that the node's store has the objects.
-            let reading =
-                Box::pin(self.log.cold.load(&list, last.span.end.saturating_sub(1), list.end));
-            timeout(limits::TIER_READ_WAIT, reading).await.map_err(|_| TierError::Loading)??;
-        }
+        objects::read_newest(self.log, &list).await?;
         self.commit(Restored::Tier(Change::Adopt(Box::new(list)).encode())).await
     }
 

@@ -145,6 +145,28 @@ impl BackupAdmin {
         Box::pin(call).await
     }
 
+    /// Returns the encoded list of a partition's objects in the tier.
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    pub async fn export_objects(&self, partition: &NamedPartition) -> Result<Bytes, ClientError> {
+        let call = self.call_leader("list the objects", partition, |node, place| async move {
+            node.backup().export_objects(v1::ExportObjectsRequest { partition: Some(place) }).await
+        });
+        Ok(Box::pin(call).await?.list)
+    }
+
+    /// Checks that the cluster could adopt a list of [`Self::export_objects`].
+    ///
+    /// # Errors
+    /// [`ClientError`], with the code `INVALID_REQUEST` if it could not.
+    pub async fn check_objects(&self, list: &Bytes) -> Result<(), ClientError> {
+        let call = self.cluster.call_any("check the objects", |node| async move {
+            node.backup().check_objects(v1::CheckObjectsRequest { list: list.clone() }).await
+        });
+        Box::pin(call).await.map(drop)
+    }
+
     /// Creates a topic for a restore, or opens it for clients.
     ///
     /// # Errors

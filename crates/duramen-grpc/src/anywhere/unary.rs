@@ -39,6 +39,7 @@ impl Kind {
             "AdminService/DescribeTopic"
             | "BackupService/DescribePartition"
             | "BackupService/ExportLedger"
+            | "BackupService/ExportObjects"
             | "GroupService/FindCoordinator"
             | "GroupService/DescribeGroup" => Self::Reading,
             "AdminService/DeleteRecords"

@@ -1537,7 +1537,7 @@ pub struct RestorePartitionRequest {
     #[prost(message, optional, tag = "1")]
     pub partition: ::core::option::Option<BackupPartition>,
     /// The steps, in their order.
-    #[prost(oneof = "restore_partition_request::Step", tags = "2, 3, 4, 5, 6")]
+    #[prost(oneof = "restore_partition_request::Step", tags = "2, 3, 4, 5, 6, 7")]
     pub step: ::core::option::Option<restore_partition_request::Step>,
 }
 /// Nested message and enum types in `RestorePartitionRequest`.
@@ -1561,6 +1561,10 @@ pub mod restore_partition_request {
         /// returns the end. Needs feature level 8, and also Write on the topic.
         #[prost(bytes, tag = "6")]
         ImportedBatches(::prost::bytes::Bytes),
+        /// Adopts another cluster's list of ExportObjects, directly after `skip_to` has reached the
+        /// list's end. Needs feature level 13.
+        #[prost(bytes, tag = "7")]
+        Adopt(::prost::bytes::Bytes),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1634,6 +1638,24 @@ pub struct RestoreTopologyRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RestoreTopologyResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExportObjectsRequest {
+    #[prost(message, optional, tag = "1")]
+    pub partition: ::core::option::Option<BackupPartition>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExportObjectsResponse {
+    /// See docs/internals/format/tier.md. The list has no objects if the topic is not tiered.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub list: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckObjectsRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub list: ::prost::bytes::Bytes,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckObjectsResponse {}
 /// Generated client implementations.
 pub mod backup_service_client {
     #![allow(
@@ -1944,6 +1966,56 @@ pub mod backup_service_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.BackupService", "RestoreTopology"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Returns the list of a partition's objects in the tier.
+        pub async fn export_objects(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ExportObjectsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExportObjectsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::AnyCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.BackupService/ExportObjects",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.BackupService", "ExportObjects"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Fails unless the node could adopt a list of ExportObjects. Needs Alter on the cluster.
+        pub async fn check_objects(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CheckObjectsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CheckObjectsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::AnyCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.BackupService/CheckObjects",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.BackupService", "CheckObjects"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }

@@ -1162,6 +1162,22 @@ pub mod backup_service_server {
             tonic::Response<crate::v1::RestoreTopologyResponse>,
             tonic::Status,
         >;
+        /// Returns the list of a partition's objects in the tier.
+        async fn export_objects(
+            &self,
+            request: tonic::Request<crate::v1::ExportObjectsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<crate::v1::ExportObjectsResponse>,
+            tonic::Status,
+        >;
+        /// Fails unless the node could adopt a list of ExportObjects. Needs Alter on the cluster.
+        async fn check_objects(
+            &self,
+            request: tonic::Request<crate::v1::CheckObjectsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<crate::v1::CheckObjectsResponse>,
+            tonic::Status,
+        >;
     }
     #[derive(Debug)]
     pub struct BackupServiceServer<T> {
@@ -1633,6 +1649,96 @@ pub mod backup_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RestoreTopologySvc(inner);
+                        let codec = crate::unary::AnyCodec;
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(crate::unary::handler(method), req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.BackupService/ExportObjects" => {
+                    #[allow(non_camel_case_types)]
+                    struct ExportObjectsSvc<T: BackupService>(pub Arc<T>);
+                    impl<
+                        T: BackupService,
+                    > tonic::server::UnaryService<crate::v1::ExportObjectsRequest>
+                    for ExportObjectsSvc<T> {
+                        type Response = crate::v1::ExportObjectsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<crate::v1::ExportObjectsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as BackupService>::export_objects(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ExportObjectsSvc(inner);
+                        let codec = crate::unary::AnyCodec;
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(crate::unary::handler(method), req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.BackupService/CheckObjects" => {
+                    #[allow(non_camel_case_types)]
+                    struct CheckObjectsSvc<T: BackupService>(pub Arc<T>);
+                    impl<
+                        T: BackupService,
+                    > tonic::server::UnaryService<crate::v1::CheckObjectsRequest>
+                    for CheckObjectsSvc<T> {
+                        type Response = crate::v1::CheckObjectsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<crate::v1::CheckObjectsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as BackupService>::check_objects(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CheckObjectsSvc(inner);
                         let codec = crate::unary::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

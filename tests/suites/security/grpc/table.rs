@@ -158,6 +158,12 @@ fn backups() -> Vec<Row> {
             message!(ExportLedgerRequest: partition = partition.clone(), queue = "jobs"),
         ),
         row("Backup/DescribePartition", &[(Describe, CLUSTER), (Read, TOPIC)], partition.clone()),
+        row(
+            "Backup/ExportObjects",
+            &[(Describe, CLUSTER), (Read, TOPIC)],
+            message!(ExportObjectsRequest: partition = partition.clone()),
+        ),
+        row("Backup/CheckObjects", &[(Alter, CLUSTER)], ()).failing(Code::InvalidArgument),
         row("Backup/ExportSecurity", &[(Alter, CLUSTER)], ()),
         row("Backup/ExportTopology", &[(Describe, CLUSTER)], ()),
         row("Backup/RestoreTopology", &[(Alter, CLUSTER)], ()),

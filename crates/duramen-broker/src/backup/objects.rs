@@ -1,0 +1,71 @@
+//! Exports the lists of tiered partitions for catalogs, and checks them before a restore.
+
+use bytes::Bytes;
+use duramen_boxed::boxed;
+use duramen_metadata::TierConfig;
+use duramen_raft::tier::List;
+use duramen_types::FeatureLevel;
+use tokio::time::timeout;
+
+use super::Backup;
+use crate::access::authorize::{Operation, Resource};
+use crate::access::serving_node::ServingNode;
+use crate::access::session::Session;
+use crate::cold::TierError;
+use crate::error::BrokerError;
+use crate::limits;
+use crate::log::Log;
+use crate::log::fetch::PartitionName;
+
+impl Backup {
+    /// Returns the encoded applied list of a partition that this node leads.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    #[boxed]
+    pub async fn export_objects(
+        &self,
+        session: &Session,
+        name: &PartitionName,
+    ) -> Result<Bytes, BrokerError> {
+        let local = self.gate.admit(session, Operation::Describe, Resource::Cluster)?;
+        let reader = self.log.open_reader(session, Operation::Read, name).await?;
+        let topic = local.find_topic(&name.topic, reader.topic_id())?;
+        let list = reader.group().tier().filter(|_| TierConfig::is_enabled(&topic.settings));
+        reader.lease()?;
+        Ok(list.unwrap_or_default().encode())
+    }
+
+    /// Checks that this node could adopt an encoded list.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    #[boxed]
+    pub async fn check_objects(&self, session: &Session, list: &[u8]) -> Result<(), BrokerError> {
+        let local = self.gate.admit(session, Operation::Alter, Resource::Cluster)?;
+        let list = decode_foreign(local, list)?;
+        read_newest(&self.log, &list)
+            .await
+            .map_err(|error| BrokerError::invalid("list", format!("is not readable: {error}")))
+    }
+}
+
+/// Decodes a list of another cluster.
+pub(super) fn decode_foreign(local: &ServingNode, list: &[u8]) -> Result<List, BrokerError> {
+    let list = List::decode(list).ok_or_else(|| BrokerError::invalid("list", "is damaged"))?;
+    local.metadata().state().require(FeatureLevel::THIRTEEN)?;
+    // This cluster would delete the objects together with their original topic.
+    if list.items.iter().any(|it| it.owner.cluster == local.host.identity().cluster) {
+        return Err(BrokerError::invalid("list", "must belong to another cluster"));
+    }
+    Ok(list)
+}
+
+/// Reads the last record of a list, which shows that the node's store has the objects.
+pub(super) async fn read_newest(log: &Log, list: &List) -> Result<(), BrokerError> {
+    if let Some(last) = list.items.last() {
+        let reading = Box::pin(log.cold.load(list, last.span.end.saturating_sub(1), list.end));
+        timeout(limits::TIER_READ_WAIT, reading).await.map_err(|_| TierError::Loading)??;
+    }
+    Ok(())
+}
