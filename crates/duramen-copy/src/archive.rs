@@ -1,6 +1,7 @@
 //! The files of backups, in a directory or in S3-compatible storage. A file never changes after it
 //! was written, and it is durable before a manifest names it.
 
+mod catalogs;
 mod dir;
 pub(crate) mod format;
 
@@ -31,12 +32,16 @@ pub(crate) struct Archive {
     store: Box<dyn ObjectStore>,
     /// `None` for S3 and memory.
     dir: Option<PathBuf>,
+    /// The location of the tier, if the backups are its catalogs.
+    pub(crate) tier: Option<String>,
 }
 
 impl Archive {
     /// Whether a location is meant as an archive, and not as a data directory.
     pub(crate) fn is_at(location: &Path) -> bool {
-        location.to_string_lossy().contains("://") || location.join(MANIFESTS).is_dir()
+        location.to_string_lossy().contains("://")
+            || location.join(MANIFESTS).is_dir()
+            || catalogs::are_below(location)
     }
 
     /// Opens an archive. Creates a missing directory so that only its owner can read it.
@@ -70,11 +75,11 @@ impl Archive {
             let files = LocalFileSystem::new_with_prefix(location).map_err(failed)?;
             (Box::new(files.with_fsync(true)), Some(location.into()))
         };
-        Ok(Self { location: location.to_owned(), store, dir })
+        Ok(Self { location: location.to_owned(), store, dir, tier: None })
     }
 
     pub(crate) fn in_memory() -> Self {
-        Self { location: "memory".into(), store: Box::new(InMemory::new()), dir: None }
+        Self { location: "memory".into(), store: Box::new(InMemory::new()), dir: None, tier: None }
     }
 
     /// Closes a directory's files to other users. Returns `false` if that is not possible.

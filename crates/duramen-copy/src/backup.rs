@@ -5,6 +5,7 @@ mod copy;
 mod image;
 mod memory;
 mod needs;
+mod objects;
 mod progress;
 mod readers;
 mod report;
@@ -55,7 +56,10 @@ Examples:
 Creates the saved topics, or those named with --topic, with their queues and group offsets. None of
 these topics may exist. Records keep their offsets, so consumers and workers continue. Clients
 cannot use the topics until the restore is complete. Run the same command again to resume it.
-`duramen verify SOURCE` lists the backups with their numbers.";
+`duramen verify SOURCE` lists the backups with their numbers.
+
+SOURCE can also be the --tier of another cluster. The new cluster must run with the same --tier,
+and adopts the objects of tiered topics without copying them.";
 
 /// Options of `duramen backup`.
 #[derive(Debug, Args)]
@@ -140,9 +144,17 @@ pub(crate) async fn backup(args: BackupArgs, context: Context) -> Result<(), Cli
 /// Runs `duramen restore`.
 pub(crate) async fn restore(args: RestoreArgs, context: Context) -> Result<(), CliError> {
     let work = async {
-        let archive = Archive::open(&args.source)?;
-        let number = archive.select(args.options.number).await?;
+        let (found, mut wanted) = (Archive::find(&args.source).await?, args.options.number);
+        if let [archive] = found.as_slice() {
+            // A wrong number is reported without a cluster.
+            archive.select(wanted).await?;
+        }
         let client = args.client.connect(&context).await?;
+        let archive = Archive::choose(found, Some(client.cluster_id())).await?;
+        if wanted.is_none() && archive.tier.is_some() {
+            wanted = restore::begun_catalog(&client, &archive).await?;
+        }
+        let number = archive.select(wanted).await?;
         let summary =
             restore::run(&client, &archive, number, &args.options, &Progress::shown()).await?;
         summary.print("restored", &context)

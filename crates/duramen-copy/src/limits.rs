@@ -53,3 +53,6 @@ pub(crate) const MANIFEST_BYTES_MAX: u64 = 512 << 20;
 
 /// Exchanges or bindings in one call of a restore. The largest ones fit a small request.
 pub(crate) const RESTORED_TOPOLOGY_ITEMS: usize = 15;
+
+/// Bad objects that a restore names. `verify` names all.
+pub(crate) const OBJECTS_SHOWN: usize = 20;

@@ -32,6 +32,7 @@ Examples:
   duramen verify data/1 data/2 data/3       also compare the replicas
   duramen verify data/1/metadata --json
   duramen verify s3://backups/duramen       list and check backups, also in a directory
+  duramen verify s3://tier/duramen          check a tier's newest catalog and its objects
 
 Verifies all checksums, the hash chain of the frames, the offsets and the contents of all record
 batches, also in the node's journal. Stop the node first, because the end of an active log looks

@@ -2,11 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::ops::Range;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use duramen_auth::Change;
+use duramen_broker::TierList;
 use duramen_record::{Batch, split_batches};
 use duramen_types::TopicId;
 use serde::{Deserialize, Serialize};
@@ -18,6 +20,9 @@ pub(crate) const LEDGERS: &str = "ledgers";
 pub(crate) const SECURITY: &str = "security";
 
 const MAGIC: &str = "duramen-backup 1 ";
+
+/// Starts a manifest that names objects of a tier. Earlier versions reject it.
+const MAGIC_WITH_OBJECTS: &str = "duramen-backup 2 ";
 
 /// Everything that one backup consists of.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,7 +74,15 @@ pub(crate) struct SavedPartition {
     /// The number of offsets from `end` that an open transaction has held back.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) left_out: u64,
+    /// The objects with the records from `start`. The chunks then cover only the later records.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) objects: Option<Objects>,
 }
+
+/// The list of a partition's objects in the tier.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub(crate) struct Objects(pub(crate) Box<TierList>);
 
 /// The offsets before which a log has lost all records, superseded ones, and tombstones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -142,7 +155,12 @@ const fn is_zero(number: &u64) -> bool {
 
 impl Manifest {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        Self::with_header(&serde_json::to_vec(self).expect("all keys of maps are strings"))
+        let json = serde_json::to_vec(self).expect("all keys of maps are strings");
+        let mut bytes = Self::with_header(&json);
+        if self.partitions().any(|(.., saved)| saved.objects.is_some()) {
+            bytes[..MAGIC.len()].copy_from_slice(MAGIC_WITH_OBJECTS.as_bytes());
+        }
+        bytes
     }
 
     pub(crate) fn with_header(json: &[u8]) -> Vec<u8> {
@@ -151,7 +169,8 @@ impl Manifest {
 
     /// Decodes a manifest and checks that its parts fit together.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, String> {
-        let rest = bytes.strip_prefix(MAGIC.as_bytes());
+        let rest =
+            [MAGIC, MAGIC_WITH_OBJECTS].iter().find_map(|it| bytes.strip_prefix(it.as_bytes()));
         let rest = rest.ok_or("it is damaged, or a later version of Duramen wrote it")?;
         let (hash, json) = rest.split_first_chunk::<17>().ok_or("it is incomplete")?;
         if hash != format!("{:016x}\n", xxh3_64(json)).as_bytes() {
@@ -193,11 +212,38 @@ impl Manifest {
 }
 
 impl SavedPartition {
-    /// Whether the chunks leave no gap and no group is ahead of them.
+    /// Whether the objects and chunks leave no gap and no group is ahead of them.
     fn is_whole(&self) -> bool {
         let cover = |next, chunk: &Chunk| chunk.contains(next).then_some(chunk.end);
-        self.chunks.iter().try_fold(self.start, cover) == Some(self.end)
+        let listed = self.objects.as_ref().map(Objects::offsets);
+        let first = listed.as_ref().map_or(self.start, |it| it.end);
+        listed.is_none_or(|it| it.contains(&self.start))
+            && self.chunks.iter().try_fold(first, cover) == Some(self.end)
             && self.groups.values().all(|(offset, _)| *offset <= self.end)
+    }
+}
+
+impl Objects {
+    pub(crate) fn decode(list: &[u8]) -> Option<Self> {
+        TierList::decode(list).map(Box::new).map(Self)
+    }
+
+    pub(crate) fn offsets(&self) -> Range<u64> {
+        self.0.offsets().start.get()..self.0.end.get()
+    }
+}
+
+impl From<Objects> for String {
+    fn from(objects: Objects) -> Self {
+        STANDARD.encode(objects.0.encode())
+    }
+}
+
+impl TryFrom<String> for Objects {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        STANDARD.decode(text).ok().and_then(|it| Self::decode(&it)).ok_or("invalid list of objects")
     }
 }
 

@@ -1,6 +1,6 @@
 //! Reads all backups of an archive, and reports damage and missing records.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_command::context::Context;
 use duramen_command::error::{CliError, full_text};
@@ -10,9 +10,9 @@ use duramen_record::Batch;
 use duramen_types::Offset;
 use serde::Serialize;
 
-use super::needs;
 use super::progress::Progress;
 use super::report::Summary;
+use super::{needs, objects};
 use crate::archive::Archive;
 use crate::archive::format::{Chunk, Content, SECURITY, decode_security};
 
@@ -30,12 +30,16 @@ pub(super) struct Findings {
 
 /// Runs `duramen verify` for an archive.
 pub(crate) async fn verify(location: &str, context: &Context) -> Result<(), CliError> {
-    let found = run(&Archive::open(location)?, &Progress::shown()).await?;
+    let archive = Archive::choose(Archive::find(location).await?, None).await?;
+    let found = run(&archive, &Progress::shown()).await?;
     if context.json {
         output::json(&found)?;
     } else {
-        let advice =
-            "delete any damaged files, and the next backup copies what the cluster still has";
+        let advice = if archive.tier.is_some() {
+            "replace damaged objects with copies, and delete damaged files below catalog/"
+        } else {
+            "delete any damaged files, and the next backup copies what the cluster still has"
+        };
         let verdict = if found.sound {
             "no damage".to_owned()
         } else {
@@ -50,13 +54,16 @@ pub(crate) async fn verify(location: &str, context: &Context) -> Result<(), CliE
 }
 
 pub(super) async fn run(archive: &Archive, progress: &Progress) -> Result<Findings, CliError> {
-    archive.newest().await?;
+    let newest = archive.newest().await?;
+    // Older catalogs may be pruned during the check, and their objects may expire.
+    let numbers =
+        if archive.tier.is_some() { BTreeSet::from([newest]) } else { archive.numbers().await? };
     // The problem of each file that was read, if it has one.
     let mut checked = BTreeMap::<String, Option<String>>::new();
     // The result of `check` for the sound files.
     let mut offsets = BTreeMap::<Content, u64>::new();
     let mut found = Findings::default();
-    for number in archive.numbers().await? {
+    for number in numbers {
         let manifest = match archive.read_manifest(number).await {
             Ok(manifest) => manifest,
             Err(error) => {
@@ -78,12 +85,15 @@ pub(super) async fn run(archive: &Archive, progress: &Progress) -> Result<Findin
         }
         let offset_of = |content: Content| offsets.get(&content).copied();
         let losses = needs::describe_losses(&manifest, offset_of);
-        if !losses.is_empty() || files.keys().any(|path| checked[path].is_some()) {
+        let bad = objects::problems(archive, &manifest, true, progress).await?;
+        if !losses.is_empty() || !bad.is_empty() || files.keys().any(|path| checked[path].is_some())
+        {
             found.damaged.push(number);
         }
         found
             .problems
             .extend(losses.iter().map(|it| format!("backup {number} is incomplete: {it}")));
+        found.problems.extend(bad);
         let doubts = needs::describe_possible_losses(&manifest, offset_of, |it| {
             offset_of(it.content).unwrap_or(0)
         });

@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::image::Image;
 use super::progress::Progress;
 use crate::archive::Archive;
-use crate::archive::format::{BATCHES, Chunk, Content, LEDGERS, page_path, partition_dir};
+use crate::archive::format::{BATCHES, Chunk, Content, LEDGERS, Objects, page_path, partition_dir};
 use crate::limits;
 use crate::packer::Packer;
 
@@ -114,7 +114,7 @@ impl<'a> Copier<'a> {
         let dir = partition_dir(partition.topic_id, partition.partition.get());
         let (mut image, mut known) = match earlier {
             Some(image) => (image, BTreeSet::new()),
-            None => (Image::begin(log), self.reusable(partition, &dir, log).await?),
+            None => (self.begin(partition, log).await?, self.reusable(partition, &dir, log).await?),
         };
         let (mut end, mut restarts) = (log.last_stable_offset, 0);
         while image.saved.end < end {
@@ -146,7 +146,27 @@ impl<'a> Copier<'a> {
                     )));
                 }
             }
-            image = Image::begin(&log);
+            image = self.begin(partition, &log).await?;
+        }
+        Ok(image)
+    }
+
+    /// Returns an image without chunks. In a catalog, it names the objects of the partition.
+    async fn begin(&self, partition: &NamedPartition, log: &LogState) -> Result<Image, CliError> {
+        let mut image = Image::begin(log);
+        if self.archive.tier.is_none() {
+            return Ok(image);
+        }
+        let list = self.admin.export_objects(partition).await?;
+        let objects = Objects::decode(&list).ok_or_else(|| invalid(partition, "a damaged list"))?;
+        let (offsets, mut start) = (objects.offsets(), log.log_start_offset);
+        if start < offsets.start {
+            // Objects may have expired since the state was read.
+            start = self.state(partition).await?.log_start_offset;
+        }
+        if offsets.contains(&start) {
+            (image.saved.start, image.saved.end) = (start, offsets.end);
+            image.saved.objects = Some(objects);
         }
         Ok(image)
     }

@@ -24,6 +24,7 @@ impl Image {
     pub(super) fn trimmed(mut self, start: u64) -> Option<Self> {
         self.saved.start = self.saved.start.max(start);
         self.saved.chunks.retain(|chunk| chunk.end > start);
+        self.saved.objects.take_if(|objects| objects.offsets().end <= start);
         (start <= self.saved.end).then_some(self)
     }
 

@@ -21,7 +21,7 @@ use super::progress::Progress;
 use super::report::Summary;
 use super::save::partitions;
 use super::selection::{Existing, Selection, select};
-use super::{RestoreOptions, needs, security, topology};
+use super::{RestoreOptions, needs, objects, security, topology};
 use crate::archive::Archive;
 use crate::archive::format::{
     Manifest, SavedPartition, SavedQueue, SavedTopic, page_path, partition_dir,
@@ -57,6 +57,7 @@ pub(super) async fn run(
     }
     let selection = &select(&mut manifest, options, &Existing::read(client).await?, progress)?;
     let manifest = &manifest;
+    Box::pin(objects::check_adoptable(client, archive, manifest, progress)).await?;
     let doubts = needs::describe_possible_losses(manifest, |_| None, |_| 0);
     needs::describe_left_out(manifest).iter().chain(&doubts).for_each(|text| progress.note(text));
     let restore = Restore { client, archive, manifest, selection, progress };
@@ -68,6 +69,27 @@ pub(super) async fn run(
     })?;
     security::restore(client, &users, progress).await?;
     Ok(Summary::of(number, manifest, Some(progress.bytes())))
+}
+
+/// Returns the number of the catalog from which the cluster has topics. A repeated restore
+/// continues with it, although the old cluster may have written newer ones.
+pub(super) async fn begun_catalog(
+    client: &Client,
+    archive: &Archive,
+) -> Result<Option<u32>, CliError> {
+    let topics = client.backup().catalog().await?.topics;
+    if topics.iter().all(|topic| topic.backup.is_empty()) {
+        return Ok(None);
+    }
+    for number in archive.numbers().await?.into_iter().rev() {
+        // The old cluster may prune a catalog at any time.
+        if let Ok(manifest) = archive.read_manifest(number).await
+            && topics.iter().any(|topic| topic.backup == manifest.id)
+        {
+            return Ok(Some(number));
+        }
+    }
+    Ok(None)
 }
 
 impl Restore<'_> {
@@ -194,7 +216,9 @@ impl Restore<'_> {
         let dir = partition_dir(topic_id, target.partition.get());
         // The log starts with a whole batch, even if a client has deleted some of its records.
         let mut base = saved.start;
-        if let Some(chunk) = saved.chunks.first().filter(|chunk| chunk.start < base) {
+        if let Some(objects) = &saved.objects {
+            base = objects.offsets().end;
+        } else if let Some(chunk) = saved.chunks.first().filter(|chunk| chunk.start < base) {
             let batches = self.archive.read_chunk(&dir, *chunk).await?;
             let first =
                 batches.iter().map(|it| it.header()).find(|it| it.next_offset().get() > base);
@@ -203,6 +227,13 @@ impl Restore<'_> {
         let mut end = self.execute(&target, Step::SkipTo(base)).await?;
         while end < base {
             end = self.execute(&target, Step::SkipTo(base)).await?;
+        }
+        if let Some(objects) = &saved.objects {
+            // A longer log shows that an earlier run has adopted them.
+            if end == base {
+                end = self.execute(&target, Step::Adopt(objects.0.encode())).await?;
+            }
+            base = objects.offsets().start;
         }
         self.append(&target, &dir, saved, end).await?;
         self.import_pages(&target, saved).await?;

@@ -26,7 +26,7 @@ use super::progress::Progress;
 use super::readers::{self, AllLedgers, Offsets, unless_deleted};
 use super::report::Summary;
 use super::transactions::Waiter;
-use super::{SaveOptions, needs, security, topology};
+use super::{SaveOptions, needs, objects, security, topology};
 use crate::archive::Archive;
 use crate::archive::format::{Manifest, SavedPartition, SavedTopic};
 use crate::limits;
@@ -77,6 +77,7 @@ pub(super) async fn run(
     if options.security {
         manifest.security = Some(security::save(client, archive, progress).await?);
     }
+    objects::check_settings(&manifest)?;
     let files = archive.complete(number, &manifest).await?;
     needs::describe_left_out(&manifest).iter().for_each(|text| progress.note(text));
     if let Some(keep) = options.keep {
