@@ -1,5 +1,6 @@
 //! `duramen backup`, `duramen restore`, and `duramen verify` for backups.
 
+mod catalog;
 mod check;
 mod copy;
 mod image;
@@ -26,6 +27,7 @@ use duramen_command::error::CliError;
 use duramen_command::signals::Signals;
 use duramen_command::{output, values};
 
+pub use self::catalog::update_catalogs;
 pub(crate) use self::check::verify;
 pub use self::memory::{BackupError, MemoryArchive, SavedRange};
 use self::progress::Progress;

@@ -13,7 +13,9 @@ mod verify;
 
 pub use backup::BackupArgs;
 pub use backup::RestoreArgs;
-pub use backup::{BackupError, MemoryArchive, RestoreOptions, SaveOptions, SavedRange};
+pub use backup::{
+    BackupError, MemoryArchive, RestoreOptions, SaveOptions, SavedRange, update_catalogs,
+};
 pub use dump::DumpArgs;
 pub use import::ImportCommand;
 pub use replay::ReplayArgs;

@@ -56,3 +56,12 @@ pub(crate) const RESTORED_TOPOLOGY_ITEMS: usize = 15;
 
 /// Bad objects that a restore names. `verify` names all.
 pub(crate) const OBJECTS_SHOWN: usize = 20;
+
+/// Catalogs that a tier keeps at least, so that a restore can finish while the next one is written.
+pub(crate) const CATALOGS_MIN: usize = 2;
+
+/// Catalogs that a tier keeps at most. Pruning reads each of them.
+pub(crate) const CATALOGS_MAX: usize = 16;
+
+/// The timeout of a catalog's calls, which outlasts an election.
+pub(crate) const CATALOG_CALL_TIMEOUT: Duration = Duration::from_secs(30);

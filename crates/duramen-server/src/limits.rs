@@ -38,3 +38,9 @@ pub(crate) const CLIENT_MEMORY_SETTING_MIN: usize = 64 << 20;
 
 /// A tier's object is in memory during its upload, which is a single request.
 pub(crate) const TIER_OBJECT_BYTES_MAX: u64 = 1 << 30;
+
+/// How often a node checks whether it writes the catalogs, and the shortest pause between two.
+pub(crate) const CATALOG_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The pause after a failed catalog. It doubles up to the tier's interval, as requests cost money.
+pub(crate) const CATALOG_RETRY: Duration = Duration::from_secs(10);

@@ -1,6 +1,7 @@
 //! `duramen server`: one node of a cluster.
 
 mod address;
+mod catalogs;
 mod config;
 mod console;
 mod external;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use duramen_boxed::boxed;
 use duramen_metadata::TierConfig;
 use duramen_raft::tier::List;
-use duramen_types::FeatureLevel;
+use duramen_types::{ClusterId, FeatureLevel};
 use tokio::time::timeout;
 
 use super::Backup;
@@ -18,6 +18,21 @@ use crate::log::Log;
 use crate::log::fetch::PartitionName;
 
 impl Backup {
+    /// Returns the cluster's id if this node must write its catalogs: the node leads the metadata,
+    /// and a tiered topic is open for clients.
+    #[must_use]
+    pub fn cluster_to_catalog(&self) -> Option<ClusterId> {
+        let local = self.gate.local().ok()?;
+        let is_writer = local.controller() == Some(local.host.identity().node)
+            && local.metadata().level() >= FeatureLevel::THIRTEEN
+            && local
+                .metadata()
+                .state()
+                .topics()
+                .any(|it| TierConfig::is_enabled(&it.settings) && !it.is_restoring());
+        is_writer.then(|| local.host.identity().cluster)
+    }
+
     /// Returns the encoded applied list of a partition that this node leads.
     ///
     /// # Errors

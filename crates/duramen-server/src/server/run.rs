@@ -25,6 +25,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::Stdin;
+use super::catalogs;
 use super::config::ServerConfig;
 use super::external::ExternalConfig;
 use super::faults::{Faults, Orders};
@@ -127,6 +128,7 @@ pub(super) async fn run(
     };
     let listeners: Vec<_> = protocols.into_iter().map(serve).chain(kafka).collect();
     let upkeep = env.tasks.critical("metrics-upkeep", upkeep(metrics, Arc::clone(&broker)));
+    let _catalogs = catalogs::start(&env, &broker, &config.advertise);
     announce(&config);
     let (orders, reporting) = faults.map(|faults| faults.start(&env, Arc::clone(&broker))).unzip();
     let stop = Box::pin(stop_on_request(&broker, signals, (stdin, orders), config.stop_wait));
@@ -134,9 +136,8 @@ pub(super) async fn run(
     ending.send_replace(true);
     let deadline = Instant::now() + STOP_TIMEOUT / 2;
     // Open client streams must not block the shutdown forever.
-    match tokio::time::timeout_at(deadline, serving.join()).await {
-        Ok(_) => {}
-        Err(_) => tracing::info!("clients kept their streams open: stopping anyway"),
+    if tokio::time::timeout_at(deadline, serving.join()).await.is_err() {
+        tracing::info!("clients kept their streams open: stopping anyway");
     }
     for listener in listeners {
         drop(tokio::time::timeout_at(deadline, listener.join()).await);

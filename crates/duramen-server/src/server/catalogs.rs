@@ -1,0 +1,101 @@
+//! Writes the tier's catalogs while this node leads the metadata. The node is a client of its own
+//! cluster, and its network presents the node's certificate.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_broker::{Broker, TierOptions};
+use duramen_env::{Env, TaskHandle};
+use duramen_types::{ClusterId, Timestamp};
+use tokio::runtime::Handle;
+use tokio::sync::{oneshot, watch};
+use tokio::time::sleep;
+
+use crate::limits;
+
+/// The time of the newest catalog, or 0 if it is unknown. Only the writing node reports it.
+const NEWEST: &str = "duramen_tier_catalog_timestamp_seconds";
+
+/// Number of failed attempts to write a catalog.
+const FAILURES: &str = "duramen_tier_catalog_failures_total";
+
+#[derive(Clone)]
+struct Writer {
+    env: Env,
+    tier: TierOptions,
+    address: String,
+}
+
+/// Starts the task, if the node has a tier. Clients reach the node at `address`.
+pub(super) fn start(env: &Env, broker: &Arc<Broker>, address: &str) -> Option<TaskHandle<()>> {
+    let tier = broker.tier().options()?.clone();
+    let writer = Writer { env: env.clone(), tier, address: address.to_owned() };
+    Some(env.tasks.request("catalogs", writer.run(Arc::clone(broker))))
+}
+
+impl Writer {
+    async fn run(self, broker: Arc<Broker>) {
+        metrics::counter!(FAILURES).absolute(0);
+        let newest = watch::Sender::new(Duration::ZERO);
+        loop {
+            sleep(limits::CATALOG_CHECK_INTERVAL).await;
+            let Some(cluster) = broker.backup().cluster_to_catalog() else { continue };
+            let leading = async {
+                while broker.backup().cluster_to_catalog().is_some() {
+                    metrics::gauge!(NEWEST).set(*newest.borrow());
+                    sleep(limits::CATALOG_CHECK_INTERVAL).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                () = broker.stopping() => return,
+                () = leading => {}
+                () = self.write_regularly(cluster, &newest) => {}
+            }
+        }
+    }
+
+    /// Never returns.
+    async fn write_regularly(&self, cluster: ClusterId, newest: &watch::Sender<Duration>) {
+        let (interval, mut retry) = (self.tier.interval, limits::CATALOG_RETRY);
+        loop {
+            let task = self.env.tasks.request("catalog", self.clone().write(cluster));
+            let written = task.finished().await.ok().flatten();
+            let pause = match written.unwrap_or_else(|| Err("the task has panicked".to_owned())) {
+                Ok(time) => {
+                    let millis = u64::try_from(time.as_millis()).unwrap_or(0);
+                    newest.send_replace(Duration::from_millis(millis));
+                    retry = limits::CATALOG_RETRY;
+                    let age = self.env.clock.now().millis_since(time);
+                    interval.saturating_sub(Duration::from_millis(age))
+                }
+                Err(error) => {
+                    metrics::counter!(FAILURES).increment(1);
+                    tracing::warn!(%error, "could not write a catalog to the tier");
+                    let pause = retry.min(interval);
+                    retry = pause.saturating_mul(2);
+                    pause
+                }
+            };
+            sleep(pause.max(limits::CATALOG_CHECK_INTERVAL)).await;
+        }
+    }
+
+    /// Uses a thread, because a backup hashes and syncs files. Dropping the future cancels the work.
+    async fn write(self, cluster: ClusterId) -> Result<Timestamp, String> {
+        let (_running, cancelled) = oneshot::channel::<()>();
+        let (env, runtime) = (self.env.clone(), Handle::current());
+        let work = move || {
+            let updating =
+                duramen_copy::update_catalogs(&self.env, &self.tier, cluster, &self.address);
+            runtime.block_on(async move {
+                tokio::select! {
+                    biased;
+                    _ = cancelled => Err("the task was cancelled".to_owned()),
+                    time = updating => time.map_err(|error| error.full_text()),
+                }
+            })
+        };
+        env.tasks.compute("catalog", work).await
+    }
+}
