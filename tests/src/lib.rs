@@ -24,4 +24,5 @@ pub mod replacement;
 mod servicebus;
 pub mod simulation;
 mod small_cluster;
+pub mod tiered;
 pub mod workload;

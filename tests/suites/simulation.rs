@@ -104,6 +104,7 @@ fn transactions_are_atomic_and_compaction_keeps_the_last_values() {
 fn features_meet_without_a_loss_while_settings_change() {
     for seed in [1, 2] {
         let outcome: serde_json::Value = simulate(seed, &["--mixed", "--json"]).parse().unwrap();
+        assert_eq!(outcome["figures"]["group"]["cold_replays"].is_u64(), seed == 2, "{outcome}");
         for event in ["backups", "restores", "deletions", "transactions_aborted"] {
             assert!(outcome["figures"]["group"][event].as_u64() > Some(0), "{event}: {outcome}");
         }

@@ -13,6 +13,8 @@
 //! | `answers` | the queue and the group | one output for each job and each order |
 //! | `drafts` | the SDK | its only replica moves |
 //!
+//! With an even seed, all topics but `balances` and `drafts` are tiered, and never compacted.
+//!
 //! The clients record a [`History`](history::History), and [`check`] judges it.
 
 mod backups;
@@ -23,10 +25,13 @@ mod operator;
 mod scenes;
 mod sizes;
 mod stage;
+mod tier;
 mod workers;
 mod writers;
 
 use std::rc::Rc;
+
+use duramen_env::store::StoreFaults;
 
 use self::machines::Machines;
 use self::operator::Operator;
@@ -67,6 +72,7 @@ async fn direct(stage: Rc<Stage>) -> Result<(), SimError> {
     let operator = Operator::new(&stage, stage.connect(1).await?);
     operator.set_up().await?;
     stage.world.enter(Phase::Faults);
+    operator.disturb_store();
     let load = async {
         Box::pin(writers::run(&stage)).await?;
         stage.are_writers_done.set(true);
@@ -74,12 +80,16 @@ async fn direct(stage: Rc<Stage>) -> Result<(), SimError> {
     };
     let scenes = async {
         Box::pin(scenes::play(&operator)).await?;
+        stage.world.store.set_faults(StoreFaults::default());
         stage.world.enter(Phase::Draining);
         stage.until("the load does not end", || stage.are_workers_done.get()).await
     };
     let (workers, backups) = (Box::pin(workers::run(&stage)), Box::pin(backups::make(&stage)));
     let (.., backups) = futures::future::try_join4(load, workers, scenes, backups).await?;
     Box::pin(operator.read_everything()).await?;
+    if stage.world.has_tier() {
+        Box::pin(operator.check_tier()).await?;
+    }
     Box::pin(sizes::measure(&operator)).await?;
     Ok(Box::pin(backups::restore(&stage, &backups)).await?)
 }

@@ -16,6 +16,7 @@ use super::SimError;
 use super::fault::FaultKind;
 use super::plan::{Load, NodePlan, Plan};
 use super::world::{EPOCH, World};
+use crate::tiered::tier_options;
 
 /// Interval at which a node checks for requests of the test.
 const LOOK: Duration = Duration::from_millis(100);
@@ -115,7 +116,8 @@ impl Node {
         Env { tasks: Tasks::delayed(self.delays.clone()), ..env }
     }
 
-    fn options(&self, plan: &Plan) -> StartOptions {
+    fn options(&self, world: &World) -> StartOptions {
+        let plan = &world.plan;
         let is_old = self.plan.starts_old && self.boots() <= 1;
         StartOptions {
             node: NodeOptions {
@@ -149,7 +151,7 @@ impl Node {
                 assignor: &UniformSticky,
             },
             compaction_bytes_per_second: duramen_broker::limits::COMPACTION_BYTES_PER_SECOND,
-            tier: None,
+            tier: world.has_tier().then(|| tier_options(&world.store)),
         }
     }
 }
@@ -166,7 +168,7 @@ pub(super) async fn run(world: Rc<World>, node: Rc<Node>) -> Result<(), SimError
 }
 
 async fn serve(world: &World, node: &Node, env: &Env) -> Result<(), SimError> {
-    let broker = Broker::open(env, node.options(&world.plan))?;
+    let broker = Broker::open(env, node.options(world))?;
     let clients = Arc::from(env.net.listen("0.0.0.0:7650").await?);
     let peers = Arc::from(env.net.listen("0.0.0.0:7652").await?);
     let serving =
@@ -204,6 +206,7 @@ async fn serve(world: &World, node: &Node, env: &Env) -> Result<(), SimError> {
         served = kafka => served?,
         served = amqp => served?,
         () = hand_over(world, node, &broker) => {}
+        () = world.probe.answer(node.number, &broker), if world.has_tier() => {}
     }
     Ok(())
 }

@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use duramen_env::store::SimStore;
 use duramen_env::{Disk, SimDisk};
 use duramen_log::verify_dir;
 use duramen_types::{NodeId, PartitionId, Timestamp, TopicId};
@@ -18,6 +19,7 @@ use super::fault::Tally;
 use super::group_book::GroupBook;
 use super::plan::{Load, Plan};
 use super::witness::Witness;
+use crate::tiered::Probe;
 use crate::workload::Recorder;
 
 /// Start of the simulated time: 2026-01-01T00:00:00Z.
@@ -107,6 +109,8 @@ pub(super) struct World {
     pub(super) phase: Cell<Phase>,
     pub(super) entered: Cell<Duration>,
     pub(super) trace: RefCell<Trace>,
+    pub(super) store: SimStore,
+    pub(super) probe: Probe,
     pub(super) recorder: Recorder,
     pub(super) group: GroupBook,
     pub(super) witness: RefCell<Witness>,
@@ -148,6 +152,8 @@ impl World {
             producing: Cell::new(plan.producers.len() + usize::from(plan.has_kafka)),
             consuming: Cell::new(plan.consumers.len() + plan.members.len() + operators),
             members: Cell::new(plan.nodes),
+            store: SimStore::new(plan.seed),
+            probe: Probe::default(),
             plan,
             phase: Cell::new(Phase::Starting),
             entered: Cell::default(),
@@ -169,6 +175,11 @@ impl World {
             violations: RefCell::default(),
             outside: Cell::default(),
         })
+    }
+
+    /// Whether the nodes use the store.
+    pub(super) fn has_tier(&self) -> bool {
+        self.plan.load == Load::Mixed && self.plan.seed.is_multiple_of(2)
     }
 
     /// Returns the simulated time, on every host.

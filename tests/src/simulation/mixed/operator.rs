@@ -8,6 +8,7 @@ use std::time::Duration;
 use duramen_client::{
     Client, ClientError, ConsumerOptions, NewTopic, Offset, PartitionDescription, QueueChange,
 };
+use duramen_types::TopicPartition;
 
 use super::history::{
     BALANCES, Change, DRAFTS, JOBS, Reading, Seen, Settings, Source, Survey, TOMBSTONE_RETENTION,
@@ -22,13 +23,12 @@ pub(super) struct Operator<'a> {
     pub(super) stage: &'a Stage,
     pub(super) client: Client,
     pub(super) rng: Rng,
-    /// The name of each topic's Raft group.
-    groups: RefCell<BTreeMap<Topic, String>>,
+    partitions: RefCell<BTreeMap<Topic, TopicPartition>>,
 }
 
 impl<'a> Operator<'a> {
     pub(super) fn new(stage: &'a Stage, client: Client) -> Self {
-        Self { stage, client, rng: stage.rng(0), groups: RefCell::default() }
+        Self { stage, client, rng: stage.rng(0), partitions: RefCell::default() }
     }
 
     /// Waits for all nodes, and creates the topics and the queue.
@@ -40,14 +40,16 @@ impl<'a> Operator<'a> {
         };
         stage.retry("a node does not join", join).await?;
         for topic in TOPICS {
-            let is_compacted = [BALANCES, JOBS].contains(&topic);
+            let is_compacted = [BALANCES, JOBS].contains(&topic) && !self.is_tiered(topic);
             let settings = if is_compacted { Settings::COMPACT } else { Settings::KEEP };
             let change = Change { topic, settings, asked: Duration::ZERO, acknowledged: None };
             stage.history.borrow_mut().changes.push(change);
             let new = self.new_topic(topic, settings);
             let create = async || admin.ensure_topic(new.clone()).await;
             let id = stage.retry("no topic is created", create).await?.id;
-            self.groups.borrow_mut().insert(topic, format!("{id}-{PARTITION}"));
+            self.partitions
+                .borrow_mut()
+                .insert(topic, TopicPartition { topic: id, partition: PARTITION });
         }
         let change = QueueChange::default().topic(JOBS).set("start", "earliest").set("lease", "2s");
         let change = change.set("max.deliveries", "1000").set("retry", "none");
@@ -57,23 +59,35 @@ impl<'a> Operator<'a> {
 
     /// Returns a topic whose segments are sealed and compacted within seconds.
     fn new_topic(&self, topic: Topic, settings: Settings) -> NewTopic {
-        let new = NewTopic::new(topic)
+        let mut new = NewTopic::new(topic)
             .replication_factor(if topic == DRAFTS { 1 } else { 3 })
             .config("segment.bytes", "64KiB")
             .config("max.message.bytes", "60000")
             .config("segment.ms", self.rng.pick(&["1000", "2000"]))
             .config("max.compaction.lag.ms", self.rng.pick(&["1000", "3000"]))
             .config("delete.retention.ms", TOMBSTONE_RETENTION.as_millis().to_string());
+        if self.is_tiered(topic) {
+            new = new.config("remote.storage.enable", "true").config("local.retention.ms", "1000");
+        }
         keys_of(settings).into_iter().fold(new, |new, (key, value)| new.config(key, value))
     }
 
     /// Returns the name by which the witness and the disks know a topic's partition.
     pub(super) fn group(&self, topic: Topic) -> String {
-        self.groups.borrow()[topic].clone()
+        self.partition(topic).to_string()
+    }
+
+    pub(super) fn partition(&self, topic: Topic) -> TopicPartition {
+        self.partitions.borrow()[topic]
     }
 
     /// Asks once for new settings.
     pub(super) async fn try_change(&self, topic: Topic, settings: Settings) -> Result<(), Failure> {
+        let settings = match (self.is_tiered(topic), settings.policy) {
+            (false, _) => settings,
+            (true, "compact") => Settings::KEEP,
+            (true, _) => Settings { policy: "delete", ..settings },
+        };
         let Stage { world, history, .. } = self.stage;
         world.note(format_args!("{topic} gets {settings:?}"));
         let at = history.borrow().changes.len();

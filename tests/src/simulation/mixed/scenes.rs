@@ -32,12 +32,14 @@ enum Scene {
     Wipe,
     /// Settings change and records are deleted while nodes restart.
     Churn,
+    /// The store is down while old records are read.
+    Outage,
 }
 
 /// Plays the scenes of a seed.
 pub(super) async fn play(operator: &Operator<'_>) -> Result<(), Failure> {
     let rng = &operator.rng;
-    let mut scenes = [
+    let mut scenes = vec![
         Scene::Blackout,
         Scene::Move(DRAFTS),
         Scene::Move(DRAFTS),
@@ -45,6 +47,9 @@ pub(super) async fn play(operator: &Operator<'_>) -> Result<(), Failure> {
         Scene::Churn,
         if rng.percent(60) { Scene::Isolation } else { Scene::Wipe },
     ];
+    if operator.stage.world.has_tier() {
+        scenes.push(Scene::Outage);
+    }
     rng.shuffle(&mut scenes);
     for scene in scenes {
         pause(rng, 500..=1_500).await;
@@ -54,6 +59,7 @@ pub(super) async fn play(operator: &Operator<'_>) -> Result<(), Failure> {
             Scene::Isolation => Box::pin(operator.isolation()).await?,
             Scene::Move(topic) => Box::pin(operator.interrupted_move(topic)).await?,
             Scene::Wipe => Box::pin(operator.wipe()).await?,
+            Scene::Outage => Box::pin(operator.outage()).await?,
             Scene::Churn => Box::pin(operator.churn()).await?,
         }
     }

@@ -20,20 +20,21 @@ const SHRINK_WITHIN: Duration = Duration::from_secs(20);
 
 /// Compacts the topics, waits until they are small, and adds their sizes to the history.
 pub(super) async fn measure(operator: &Operator<'_>) -> Result<(), Failure> {
-    for topic in COMPACTED {
+    let topics: Vec<Topic> = COMPACTED.into_iter().filter(|it| !operator.is_tiered(it)).collect();
+    for &topic in &topics {
         operator.change(topic, Settings::COMPACT).await?;
     }
     let deadline = Instant::now() + SHRINK_WITHIN;
     let sizes = loop {
         sleep(Duration::from_secs(1)).await;
-        let sizes = COMPACTED.map(|topic| size(operator, topic));
+        let sizes: Vec<Size> = topics.iter().map(|&topic| size(operator, topic)).collect();
         operator.stage.world.note(format_args!("{sizes:?}"));
         if sizes.iter().all(follows_live_keys) || Instant::now() >= deadline {
             break sizes;
         }
     };
     operator.stage.history.borrow_mut().sizes.extend(sizes);
-    operator.survey(Source::Finished, &COMPACTED).await
+    operator.survey(Source::Finished, &topics).await
 }
 
 fn size(operator: &Operator<'_>, topic: Topic) -> Size {

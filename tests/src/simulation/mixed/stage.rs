@@ -43,6 +43,7 @@ pub(super) struct Stage {
     pub(super) is_metadata_quiet: Cell<bool>,
     /// A topic whose writer waits.
     pub(super) paused: Cell<Option<Topic>>,
+    pub(super) is_queue_paused: Cell<bool>,
     pub(super) are_writers_done: Cell<bool>,
     pub(super) are_workers_done: Cell<bool>,
 }
@@ -56,6 +57,7 @@ impl Stage {
             actions: RefCell::default(),
             is_metadata_quiet: Cell::default(),
             paused: Cell::default(),
+            is_queue_paused: Cell::default(),
             are_writers_done: Cell::default(),
             are_workers_done: Cell::default(),
         }

@@ -28,6 +28,9 @@ pub(super) async fn run(stage: &Stage) -> Result<(), Failure> {
         while !stage.are_writers_done.get() {
             // Long pauses leave a backlog, which holds compaction and retention back.
             pause(&rng, if rng.percent(10) { 1_000..=4_000 } else { 0..=400 }).await;
+            if stage.is_queue_paused.get() {
+                continue;
+            }
             if let Err(error) = work(&queue, WAIT).await {
                 stage.world.note(format_args!("the worker has failed: {error}"));
             }
