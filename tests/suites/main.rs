@@ -17,6 +17,7 @@ mod powercut;
 mod queues;
 mod replacement;
 mod simulation;
+mod tier;
 
 use std::path::PathBuf;
 
