@@ -17,7 +17,7 @@ use crate::limits;
 struct Sweeper {
     /// The topics at the last listing or later; `None` if this leader has not listed the markers.
     topics: Option<BTreeSet<TopicId>>,
-    /// When a topic has disappeared. Its first upload may still write a marker.
+    /// When a topic may have disappeared. Its first upload may still write a marker.
     relist_since: Option<Instant>,
     /// The deleted topics, and since when each one waits for its next pass.
     deleted: BTreeMap<TopicId, (Confirmed<DeletedTopic>, Instant)>,
@@ -41,11 +41,11 @@ pub(super) async fn run(bucket: &Bucket, local: &ServingNode) {
 impl Sweeper {
     async fn step(&mut self, bucket: &Bucket, local: &ServingNode) -> Result<(), BrokerError> {
         let topics: BTreeSet<TopicId> = local.metadata().state().topics().map(|it| it.id).collect();
-        let has_lost = self.topics.as_ref().is_some_and(|known| !known.is_subset(&topics));
+        let may_have_lost = self.topics.as_ref().is_none_or(|known| !known.is_subset(&topics));
         let is_late = self.relist_since.is_some_and(|at| at.elapsed() >= bucket.deletion_delay());
-        if self.topics.is_none() || has_lost || is_late {
+        if may_have_lost || is_late {
             self.find(bucket, local, &topics).await?;
-            self.relist_since = has_lost.then(Instant::now);
+            self.relist_since = may_have_lost.then(Instant::now);
         }
         self.topics = Some(topics);
         let due: Vec<TopicId> = self
