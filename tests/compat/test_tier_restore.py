@@ -123,6 +123,8 @@ def test_missing_tier_and_bad_objects_are_reported(tier):
     assert "--tier" in plain.notes
 
     missing, short, changed = (tier.objects(old.json(f"topic describe {it}")["id"])[0] for it in "abc")
+    short.write_bytes(short.read_bytes()[:-1] + b"?")
+    assert short.name in "".join(old("verify tier", code=1))
     missing.unlink()
     short.write_bytes(short.read_bytes()[:50])
     content = bytearray(changed.read_bytes())

@@ -6,7 +6,7 @@ use duramen_raft::tier::{Item, List};
 use futures::future::try_join_all;
 
 use super::TierError;
-use super::requests::{Part, read, walk};
+use super::requests::{Part, in_time, read, walk};
 
 /// Blocks that are read at the same time.
 const BLOCKS_IN_PARALLEL: usize = 16;
@@ -22,7 +22,7 @@ pub struct VerifiedTier {
     pub problems: Vec<TierError>,
 }
 
-/// Verifies all pages and footers of a list, and with `is_deep` also all records.
+/// Verifies all pages and footers of a list, and with `is_deep` also all records and trailers.
 pub fn verify_tier<'a>(
     store: &'a dyn Store,
     list: &'a List,
@@ -51,6 +51,16 @@ async fn verify_object(store: &dyn Store, object: &Item, is_deep: bool) -> Resul
             let reads: Vec<_> = blocks.iter().map(|it| read(store, object, Some(*it))).collect();
             try_join_all(reads).await?;
         }
+        verify_trailer(store, object).await?;
     }
     Ok(())
+}
+
+async fn verify_trailer(store: &dyn Store, object: &Item) -> Result<(), TierError> {
+    let expected =
+        [object.index_bytes.to_le_bytes(), object.index_crc.to_le_bytes(), *b"DTIR"].concat();
+    let (key, start) = (object.key(), object.index_range().end);
+    let range = start..start.saturating_add(expected.len() as u64);
+    let found = in_time(&key, 0, store.get(&key, range)).await?;
+    if found == expected { Ok(()) } else { Err(TierError::damaged(object)) }
 }
