@@ -12,7 +12,7 @@ use duramen_env::Tasks;
 use duramen_env::panics::lock;
 use duramen_env::store::Store;
 use duramen_raft::tier::{Block, Entry, Item, Name};
-use duramen_types::TopicPartition;
+use duramen_types::{ClusterId, TopicPartition};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -27,7 +27,7 @@ const PART_BYTES_MIN: u64 = 64 << 10;
 const ROOM_INTERVAL: Duration = Duration::from_millis(5);
 
 /// An object, and a position in it.
-type Key = (TopicPartition, Name, u64);
+type Key = (ClusterId, TopicPartition, Name, u64);
 
 type Outcome = watch::Receiver<Option<Result<Part, TierError>>>;
 
@@ -119,7 +119,7 @@ impl Cache {
         is_ahead: bool,
     ) -> Option<(Key, Outcome)> {
         let range = range_of(item, block);
-        let key = (item.owner.partition, item.name, range.start);
+        let key = (item.owner.cluster, item.owner.partition, item.name, range.start);
         let mut slots = lock(&self.slots);
         if let Some(slot) = slots.get(&key) {
             return Some((key, slot.outcome.clone()));
