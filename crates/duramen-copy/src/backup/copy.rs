@@ -113,7 +113,7 @@ impl<'a> Copier<'a> {
     ) -> Result<Image, CliError> {
         let dir = partition_dir(partition.topic_id, partition.partition.get());
         let (mut image, mut known) = match earlier {
-            Some(image) => (image, BTreeSet::new()),
+            Some(image) => (self.skip_uploaded(partition, image, log).await?, BTreeSet::new()),
             None => (self.begin(partition, log).await?, self.reusable(partition, &dir, log).await?),
         };
         let (mut end, mut restarts) = (log.last_stable_offset, 0);
@@ -169,6 +169,22 @@ impl<'a> Copier<'a> {
             image.saved.objects = Some(objects);
         }
         Ok(image)
+    }
+
+    /// Begins a catalog's image again if objects have all of its records by now.
+    async fn skip_uploaded(
+        &self,
+        partition: &NamedPartition,
+        image: Image,
+        log: &LogState,
+    ) -> Result<Image, CliError> {
+        if image.saved.end >= log.last_stable_offset {
+            return Ok(image);
+        }
+        let fresh = self.begin(partition, log).await?;
+        let (old, new) = (&image.saved, &fresh.saved);
+        let is_covered = new.objects.is_some() && new.start <= old.start && old.end <= new.end;
+        Ok(if is_covered { fresh } else { image })
     }
 
     /// Returns the chunks of earlier runs that need not be read again.
