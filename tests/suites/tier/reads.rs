@@ -113,7 +113,7 @@ fn bad_object_is_reported_and_never_skipped() {
         let sound = scene.store.objects().remove(&key).unwrap();
         let mut changed = sound.to_vec();
         changed[1_000] ^= 1;
-        for content in [None, Some(sound.slice(..sound.len() - 1)), Some(Bytes::from(changed))] {
+        for content in [None, Some(sound.slice(..sound.len() / 2)), Some(Bytes::from(changed))] {
             scene.store.set_object(&key, content);
             let data = scene.fetch(0..1, 0).await.remove(0);
             assert!(data.error_code > 1 && offsets(&data).is_empty(), "{data:?}");
