@@ -1,15 +1,18 @@
 //! Uploads under faults, and what they allow the disks to drop.
 
+use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use duramen_broker::StartOptions;
-use duramen_client::ReplicaMove;
-use duramen_env::SimDisk;
+use duramen_client::{ClientError, ErrorCode, ProducerOptions, ProducerRecord, ReplicaMove};
 use duramen_env::store::{SimStore, StoreCall, StoreFault};
+use duramen_env::{Disk as _, SimDisk};
 use duramen_tests::tiered::objects;
 use duramen_types::{FeatureLevel, NodeId};
+use futures::future::join;
 
-use super::harness::{FIRST, TOPIC, pass, play, play_with, until};
+use super::harness::{FIRST, TOPIC, pass, play, play_with, until, value};
 
 fn misconfigure_first(options: &mut StartOptions) {
     if options.node.id.get() == 1 {
@@ -175,6 +178,71 @@ fn node_with_another_store_causes_no_trim() {
         scene.cool(20).await;
         scene.assert_has(0..20).await;
     });
+}
+
+#[test]
+fn store_without_its_markers_causes_no_commit_or_trim() {
+    play(1, async |scene| {
+        scene.write_cold(0..4).await;
+        // A lost mount leaves an empty directory that accepts writes.
+        let mounted = scene.store.objects();
+        for key in mounted.keys() {
+            scene.store.set_object(key, None);
+        }
+        scene.write(4..24).await;
+        pass(6).await;
+        let status = scene.views().await.remove(0).replicas.remove(&1).unwrap();
+        assert_eq!((status.tier_end_offset.get(), status.local_start_offset.get()), (4, 4));
+        assert!(status.last_error.is_some());
+        for (key, content) in mounted {
+            scene.store.set_object(&key, Some(content));
+        }
+        scene.cool(24).await;
+        scene.assert_has(0..24).await;
+    });
+}
+
+#[test]
+fn producer_resumes_after_an_outage_has_filled_the_disk() {
+    const RESERVE: u64 = 8 << 20;
+    play_with(
+        1,
+        |it| it.node.disk_reserve_bytes = RESERVE,
+        async |scene| {
+            scene.create(1, &[]).await.unwrap();
+            scene.write_cold(0..1).await;
+            scene.store.set_down(true);
+            let (disk, ample) = (&scene.disks[0], 1_u64 << 40);
+            disk.set_capacity(Some(ample));
+            let used = ample - disk.free_bytes(Path::new("/")).unwrap();
+            disk.set_capacity(Some(used + RESERVE + (1 << 20)));
+            let options = ProducerOptions {
+                delivery_timeout: Duration::from_secs(3),
+                ..ProducerOptions::default()
+            };
+            let impatient = scene.client.producer(TOPIC, options).await.unwrap();
+            let mut end = 1_u64;
+            let error = loop {
+                match impatient.send_now(ProducerRecord::new(value(end))).await {
+                    Ok(_) => end += 1,
+                    Err(error) => break error,
+                }
+            };
+            let code = if let ClientError::Timeout { last: Some(last), .. } = &error {
+                last.code()
+            } else {
+                error.code()
+            };
+            assert_eq!(code, Some(ErrorCode::DiskFull), "{error}");
+            let recover = async {
+                pass(3).await;
+                scene.store.set_down(false);
+            };
+            join(Box::pin(scene.write(end..end + 2)), recover).await;
+            scene.cool(end + 2).await;
+            scene.assert_has(0..end + 2).await;
+        },
+    );
 }
 
 #[test]
