@@ -15,6 +15,8 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from conftest import Cluster
 from http_api import Api
 from moto.server import create_backend_app
+from test_amqp import connect
+from test_grpc import call, stubs  # noqa: F401
 from werkzeug import Request, Response
 from werkzeug.serving import make_server
 
@@ -99,6 +101,10 @@ def wait_for(what, condition):
 
 def write_cold(cluster, topic):
     run(cluster, "topic", "create", topic, "--config=segment.bytes=65536", *TIERED)
+    fill_cold(cluster, topic)
+
+
+def fill_cold(cluster, topic):
     producer = Producer({"bootstrap.servers": cluster.kafka, "enable.idempotence": True, "batch.num.messages": 5})
     for offset, value in RECORDS:
         producer.produce(topic, value, timestamp=(FIRST_SECOND + offset) * 1000)
@@ -150,14 +156,66 @@ def test_queue_delivers_a_cold_backlog(cluster, name, tmp_path):
     assert sorted((int(it.name), it.read_text()) for it in tmp_path.iterdir()) == RECORDS
 
 
-def test_backup_contains_cold_records(cluster, request, tmp_path):
+@pytest.fixture
+def backlog(cluster, name):
+    """A queue whose first messages are neither on a disk nor in a cache."""
+    write_cold(cluster, name)
+    run(cluster, "queue", "create", name, "--topic", name, "--set=start=earliest")
+    return name
+
+
+def call_once(cluster, method, **fields):
+    """Uses a generated client, because the SDK's retries would hide a failure."""
+    return call(cluster.nodes[1]["grpc"], "Queue", method, **fields)
+
+
+def test_first_peek_at_a_cold_backlog_succeeds(cluster, backlog):
+    page = call_once(cluster, "Peek", queue=backlog, max_messages=3)
+    assert [(it.record.offset, it.record.value.decode()) for it in page.messages] == RECORDS[:3]
+
+
+def test_first_reset_by_time_into_a_cold_backlog_succeeds(cluster, backlog):
+    assert [it.offset for it in call_once(cluster, "ResetQueue", queue=backlog, time=FIRST_SECOND * 1000).starts] == [0]
+
+
+def test_first_purge_of_a_cold_backlog_succeeds(cluster, backlog):
+    with connect(cluster.nodes[1]["amqp"]) as connection:
+        assert connection.channel().queue_purge(backlog).method.message_count == len(RECORDS)
+
+
+def test_amqp_client_receives_a_cold_backlog(cluster, backlog):
+    with connect(cluster.nodes[1]["amqp"]) as connection:
+        messages = connection.channel().consume(backlog, auto_ack=True, inactivity_timeout=30)
+        for _, value in RECORDS:
+            assert next(messages)[2] == value.encode()
+
+
+@pytest.mark.parametrize("has_tier", [True, False])
+def test_backup_contains_cold_records(cluster, request, tmp_path, has_tier):
     run(cluster, "backup", "s3://tier/backup")
-    # This cluster's own store is empty, so the records must come from the backup.
-    new = Cluster(1, f"--tier={tmp_path}")
+    # This cluster's own store is empty or absent, so the records must come from the backup.
+    new = Cluster(1, f"--tier={tmp_path}") if has_tier else Cluster(1)
     request.addfinalizer(new.stop)
     run(new, "restore", "s3://tier/backup")
     assert consume(new, TOPIC) == RECORDS
     assert consume(new, TOPIC, "--since", iso(FIRST_SECOND + 62)) == RECORDS[62:]
+
+
+@pytest.mark.parametrize("base", [2**31 - 52, 2**32 - 52])
+def test_cold_offsets_cross_the_limits_of_32_bits(cloud, request, base):
+    single = Cluster(1, *TIER)
+    request.addfinalizer(single.stop)
+    settings = {"segment.bytes": "65536", **dict(it.split("=")[1:] for it in TIERED)}
+    topic = {"name": TOPIC, "partitions": 1, "replication_factor": 1, "settings": settings, "backup": "1" * 32}
+    index = call(single.grpc, "Backup", "RestoreTopic", topic=topic).metadata_index
+    for step in [{"skip_to": base}, {"complete": {"end_offset": base}}]:
+        call(single.grpc, "Backup", "RestorePartition", partition={"topic": TOPIC, "metadata_index": index}, **step)
+    call(single.grpc, "Backup", "RestoreTopic", topic=topic, finish=True)
+    fill_cold(single, TOPIC)
+    expected = [(base + offset, value) for offset, value in RECORDS]
+    assert consume(single, TOPIC, f"--offset={base + 62}") == expected[62:]
+    assert consume(single, TOPIC, "--since", iso(FIRST_SECOND + 62)) == expected[62:]
+    assert consume(single, TOPIC) == expected
 
 
 def test_expired_credentials_are_renewed(cluster, cloud, name):

@@ -14,7 +14,7 @@
 //! | 10 | `hundreds_of_readers_share_a_bounded_cache` |
 //! | 11 | `block_is_evicted_and_object_expires_during_a_read` |
 //! | 12 | `search_by_time_outlasts_its_leader` |
-//! | 13, without large offsets | `huge_retention_keeps_everything` |
+//! | 13 | `huge_retention_keeps_everything`; large offsets are in `test_tier.py` |
 //! | 14 | `tier_is_switched_on_paused_resumed_and_switched_off` |
 //! | 15 | `lost_answer_and_truncated_commit_leave_nothing` |
 //! | 16 | `bad_object_is_reported_and_never_skipped` |
