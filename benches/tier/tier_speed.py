@@ -17,6 +17,10 @@ from tier_steps import RECORD_BYTES, fill, records_in, say, step, value
 OBJECT_BYTES = 64 << 20
 
 
+def record_objects(cluster: Cluster, store: Store) -> dict[str, int]:
+    return {key: size for key, size in store.objects(f"bench/{cluster.id}/").items() if "/catalog/" not in key}
+
+
 def produce_once(options: Namespace, store: Store | None) -> tuple[float, float]:
     """Returns the seconds until all is acknowledged, and until the uploads have also caught up."""
     count = records_in(options.gigabytes)
@@ -25,7 +29,7 @@ def produce_once(options: Namespace, store: Store | None) -> tuple[float, float]
         cluster.create(options.partitions, *([] if cluster.store else [f"retention.bytes={SEGMENT_BYTES}"]))
 
         def backlog() -> int:
-            return count * RECORD_BYTES - sum(cluster.store.objects(f"bench/{cluster.id}/").values()) if cluster.store else 0
+            return count * RECORD_BYTES - sum(record_objects(cluster, cluster.store).values()) if cluster.store else 0
 
         seconds = fill(cluster, count, options.partitions)
         end = time.monotonic()
@@ -68,7 +72,7 @@ def compare(name: str, cluster: Cluster, store: Store, count: int) -> None:
             assert [it.offset for it in consumer.records(timeout=30)] == list(range(count))
         rate = count * RECORD_BYTES / 1e6 / (time.monotonic() - start)
     say(f"{name}: cold replay {rate:.0f} MB/s")
-    keys = [key for key, size in store.objects(f"bench/{cluster.id}/").items() if size >= RECORD_BYTES]
+    keys = [key for key, size in record_objects(cluster, store).items() if size >= RECORD_BYTES]
     for streams in (1, 4) if cluster.store else ():
         plain = download_rate(store, keys, streams)
         say(f"{name}: downloads, {streams} at a time, {plain:.0f} MB/s, ratio {rate / plain:.2f} (goal: at least 0.8)")
