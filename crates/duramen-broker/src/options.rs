@@ -47,7 +47,7 @@ impl TierOptions {
     /// The default of `grace`: much longer than any request.
     pub const GRACE: Duration = Duration::from_secs(3600);
     /// The default of `cache_bytes`: with one upload, the tier stays below 256 MiB.
-    pub const CACHE_BYTES: u64 = 160 << 20;
+    pub const CACHE_BYTES: u64 = 72 << 20;
 
     /// Returns the default options for a store.
     #[must_use]

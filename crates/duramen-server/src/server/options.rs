@@ -109,7 +109,7 @@ pub(crate) struct Options {
     /// How long an object stays after it is no longer needed [default: 1h]
     #[arg(long, value_name = "DURATION", help_heading = TIER)]
     pub(super) tier_grace: Option<String>,
-    /// Memory for data that was read from the store [default: 167772160]
+    /// Memory for data that was read from the store [default: 75497472]
     #[arg(long, value_name = "BYTES", help_heading = TIER, value_parser = size::<u64>)]
     #[serde(default, deserialize_with = "size_in_file")]
     pub(super) tier_cache_bytes: Option<u64>,

@@ -111,7 +111,7 @@ pub struct TierArgs {
     /// How long an object stays after it is no longer needed [default: 1h]
     #[arg(long, value_name = "DURATION", help_heading = TIER)]
     tier_grace: Option<String>,
-    /// Memory for data that was read from the store [default: 167772160]
+    /// Memory for data that was read from the store [default: 75497472]
     #[arg(long, value_name = "BYTES", help_heading = TIER, value_parser = size::<u64>)]
     tier_cache_bytes: Option<u64>,
     /// Bytes per second that a node uploads; 0 = no limit [default: 0]
@@ -187,7 +187,7 @@ mod tests {
         let tier = resolve(&flags, &[], REQUIRED).unwrap().tier.unwrap();
         assert!(dir.is_dir());
         assert_eq!([tier.interval, tier.grace], [Duration::from_secs(3600); 2]);
-        assert_eq!((tier.object_bytes, tier.cache_bytes), (64 << 20, 160 << 20));
+        assert_eq!((tier.object_bytes, tier.cache_bytes), (64 << 20, 72 << 20));
         assert_eq!((tier.location, tier.upload_rate), (Location::Dir(dir), None));
     }
 }
