@@ -94,6 +94,18 @@ def test_cluster_is_restored_while_the_old_one_runs(tier):
     assert adopted and all(it.exists() for it in adopted)
 
 
+def test_restored_object_with_several_blocks_is_read_without_a_restart(tier):
+    old, new = tier.start("old", tier.options()), tier.start("new", tier.options())
+    values = [f"{it:0100000}" for it in range(40)]
+    old.create("events", options="--partitions 1")
+    old("produce events", values)
+    old("topic alter events --config remote.storage.enable=true")
+    tier.wait_for("events", len(values))
+    assert tier.objects(old.json("topic describe events")["id"])[-1].stat().st_size > 3 << 20
+    new("restore tier")
+    assert new("consume events") == values
+
+
 def test_old_cluster_prunes_catalogs_and_spares_the_objects_of_the_new_one(tier):
     old, new = tier.start("old", tier.options("2s")), tier.start("new", tier.options())
     old.create("events", "kept", options=TIERED)

@@ -26,8 +26,8 @@ const PART_BYTES_MIN: u64 = 64 << 10;
 /// How often the first waiting load looks for memory.
 const ROOM_INTERVAL: Duration = Duration::from_millis(5);
 
-/// An object, and a position in it.
-type Key = (ClusterId, TopicPartition, Name, u64);
+/// An object, whether it is adopted (which removes its epochs), and a position in it.
+type Key = (ClusterId, TopicPartition, Name, bool, u64);
 
 type Outcome = watch::Receiver<Option<Result<Part, TierError>>>;
 
@@ -119,7 +119,8 @@ impl Cache {
         is_ahead: bool,
     ) -> Option<(Key, Outcome)> {
         let range = range_of(item, block);
-        let key = (item.owner.cluster, item.owner.partition, item.name, range.start);
+        let key =
+            (item.owner.cluster, item.owner.partition, item.name, item.is_adopted, range.start);
         let mut slots = lock(&self.slots);
         if let Some(slot) = slots.get(&key) {
             return Some((key, slot.outcome.clone()));
@@ -141,6 +142,9 @@ impl Cache {
         let (cache, item) = (Arc::clone(self), *item);
         let loading = async move {
             let result = cache.load(key, bytes, &item, block).await;
+            if let Err(error @ TierError::Damaged { .. }) = &result {
+                tracing::warn!(%error, "could not read from the tier");
+            }
             let has_failed = result.is_err();
             done.send_replace(Some(result));
             if has_failed {
