@@ -106,6 +106,23 @@ def test_restored_object_with_several_blocks_is_read_without_a_restart(tier):
     assert new("consume events") == values
 
 
+def test_consumer_and_log_name_a_damaged_object(tier):
+    old, new = tier.start("old", tier.options()), tier.start("new", tier.options())
+    old.create("events", options=TIERED)
+    for end in (1, 2):
+        old("produce events", ["value"])
+        tier.wait_for("events", end)
+    new("restore tier")
+    damaged = tier.objects(old.json("topic describe events")["id"])[0]
+    damaged.write_bytes(bytes(damaged.stat().st_size))
+    with open(new.servers.home / "notes", "w") as notes, new.servers.spawn("consume events", stderr=notes) as consumer:
+        try:
+            for file in ("notes", "1.log"):
+                wait_for(lambda file=file: f"{damaged.name} is damaged" in new.servers.read(file), new.servers.home / file)
+        finally:
+            consumer.kill()
+
+
 def test_old_cluster_prunes_catalogs_and_spares_the_objects_of_the_new_one(tier):
     old, new = tier.start("old", tier.options("2s")), tier.start("new", tier.options())
     old.create("events", "kept", options=TIERED)

@@ -116,6 +116,8 @@ struct Progress {
     source: Source,
     /// The time of the first failure since the last successful response.
     failing_since: Option<Instant>,
+    /// The node's reason for the last failure, as the end of a warning.
+    reason: String,
     redirects: u32,
     unknown_topic: u32,
     damaged: u32,
@@ -139,6 +141,7 @@ impl Fetcher {
             route: Route::default(),
             source: Source::Nearest,
             failing_since: None,
+            reason: String::new(),
             redirects: 0,
             unknown_topic: 0,
             damaged: 0,
@@ -154,6 +157,10 @@ impl Fetcher {
                 }
                 Stop::Failed(failure) => {
                     progress.failing_since.get_or_insert_with(Instant::now);
+                    progress.reason = match &failure {
+                        Failure::Refused(error) => format!(": {}", error.message.escape_debug()),
+                        _ => String::new(),
+                    };
                     let recovered = tokio::select! {
                         recovered = self.recover(&mut progress, failure) => recovered,
                         () = self.replaced(session) => return,
@@ -195,7 +202,7 @@ impl Fetcher {
         };
         let node = self.cluster.node(&address);
         if progress.failing_since.is_some_and(|since| since.elapsed() >= limits::SLOW_CALL) {
-            node.warn_slow(&format!("read {}-{partition}", self.topic.name));
+            node.warn_slow(&format!("read {}-{partition}{}", self.topic.name, progress.reason));
         }
         tracing::debug!(
             topic = %self.topic.name, %partition, %address, next = %progress.next, "fetching"
