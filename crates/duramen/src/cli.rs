@@ -123,9 +123,9 @@ pub(crate) enum Command {
     Certs(duramen_cli::CertsCommand),
     /// Save topics, queues and offsets to a directory or to S3
     Backup(duramen_copy::BackupArgs),
-    /// Restore a backup into a running cluster
+    /// Restore a backup or a tier into a running cluster
     Restore(duramen_copy::RestoreArgs),
-    /// Check the files of a data directory or a backup for damage
+    /// Check the files of a data directory, a backup or a tier for damage
     Verify(duramen_copy::VerifyArgs),
     /// Show the contents of a segment file or journal
     Dump(duramen_copy::DumpArgs),
