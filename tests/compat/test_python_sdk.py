@@ -399,6 +399,13 @@ def test_examples_of_the_page_run(cluster, client):
     assert [record.value for record in itertools.islice(client.consumer("invoices").records(timeout=30), 1)] == [b"a book"]
 
 
+def test_generated_code_is_found_after_the_path_has_changed(cluster, tmp_path):
+    (tmp_path / "stubs/duramen/v1").mkdir(parents=True)
+    (tmp_path / "stubs/duramen/v1/queue_pb2.py").touch()
+    with running(cluster, "-c", "import duramen, sys; sys.path.append('stubs'); import duramen.v1.queue_pb2", cwd=tmp_path) as process:
+        assert process.communicate() == ("", "")
+
+
 def test_generated_code_imports_beside_the_package(cluster, tmp_path):
     (tmp_path / "duramen/v1").mkdir(parents=True)
     (tmp_path / "duramen/v1/queue_pb2.py").touch()

@@ -1,9 +1,8 @@
 """The client of Duramen. Start with `connect`, or with `duramen.aio.connect` for asyncio."""
 
-import pkgutil
-
 from ._blocking import Admin, Client, Consumer, GroupConsumer, Pipeline, Producer, Worker, connect
 from ._native import Delivery, Group, GroupPartition, Message, Outcome, Output, Partition, Queue, Record, Stored, Topic, WorkCounts
+from ._path import SharedPath as _SharedPath
 from .errors import (
     AlreadyExistsError,
     ClosedError,
@@ -21,8 +20,7 @@ from .errors import (
     UnknownOutcomeError,
 )
 
-# Code that is generated from the protos is in `duramen.v1`, in another directory.
-__path__ = pkgutil.extend_path(__path__, __name__)
+__path__ = _SharedPath(__path__[0])  # type: ignore[assignment]
 
 __all__ = [
     "Admin",
