@@ -468,7 +468,7 @@ def test_silent_client_gets_heartbeats_and_loses_its_messages(cluster, sender, n
 
 def test_unsupported_protocol_header_gets_the_supported_version(cluster):
     with socket.create_connection(addresses(cluster)[0].rsplit(":", 1), PATIENCE) as raw:
-        raw.sendall(b"AMQP\0\x01\0\0")
+        raw.sendall(b"AMQP\x01\x01\0\x0a")
         assert raw.recv(100) == b"AMQP\0\0\x09\x01"
 
 
