@@ -28,7 +28,8 @@ public class Produce {
         next += request.getRecordsCount();
       } catch (StatusException error) {
         var code = error.getStatus().getCode();
-        if (code != Code.UNAVAILABLE && code != Code.DEADLINE_EXCEEDED) throw error;
+        var closed = error.getCause() instanceof java.nio.channels.ClosedChannelException;
+        if (!closed && code != Code.UNAVAILABLE && code != Code.DEADLINE_EXCEEDED) throw error;
         System.err.println(error.getMessage());
         Thread.sleep(1000);
       }

@@ -25,7 +25,8 @@ public class Worker {
         if (settle.getSettlementsCount() > 0) client.settle(settle.build());
       } catch (StatusException error) {
         var code = error.getStatus().getCode();
-        if (code != Code.UNAVAILABLE && code != Code.DEADLINE_EXCEEDED) throw error;
+        var closed = error.getCause() instanceof java.nio.channels.ClosedChannelException;
+        if (!closed && code != Code.UNAVAILABLE && code != Code.DEADLINE_EXCEEDED) throw error;
         System.err.println(error.getMessage());
         Thread.sleep(1000);
       }
