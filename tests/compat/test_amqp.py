@@ -302,6 +302,33 @@ def test_temporary_queues_disappear_with_their_topics_and_bindings(cluster, send
     wait_for(lambda: name not in duramen(cluster, "queue list --json") + duramen(cluster, "topic list --json"))
 
 
+def test_reply_queue_gets_what_was_sent_while_its_client_reconnected(sender, receiver, name):
+    receiver.queue_declare(name, auto_delete=True)
+    for reply in "ab":
+        receiver.basic_cancel(Consumer(receiver, name).tag)
+        assert not exists(sender, name)
+        sender.basic_publish("", name, reply)
+        with pytest.raises(UnroutableError):
+            sender.basic_publish("", name, "returned", mandatory=True)
+        receiver.queue_declare(name, auto_delete=True)
+        assert drain(receiver, name) == [reply]
+
+
+@pytest.mark.parametrize("change", ["message", "binding", "durable", "exclusive"])
+def test_auto_delete_queue_leaves_nothing_else_to_its_successor(sender, receiver, name, change):
+    receiver.queue_declare(name, auto_delete=True)
+    if change == "message":
+        sender.basic_publish("", name, "old")
+        assert fresh(sender).basic_get(name)[2] == b"old"
+    if change == "binding":
+        sender.queue_bind(name, "amq.direct", name)
+    receiver.basic_cancel(Consumer(receiver, name).tag)
+    sender.basic_publish("", name, "between")
+    receiver.queue_declare(name, auto_delete=True, durable=change == "durable", exclusive=change == "exclusive")
+    sender.basic_publish("amq.direct", name, "bound")
+    assert drain(receiver, name) == []
+
+
 def test_deleting_a_queue_cancels_its_consumers(sender, receiver, name):
     sender.queue_declare(name)
     sender.queue_bind(name, "amq.direct", name)

@@ -30,6 +30,8 @@ pub(crate) const DELIVERY_LIMIT: &str = "label.amqp.x-delivery-limit";
 pub(crate) const BURIES: &str = "label.amqp.buries";
 /// Of an auto-delete queue: it has had a consumer.
 pub(crate) const CONSUMED: &str = "label.amqp.consumed";
+/// Of a [lingering](crate::lingering) queue: when its last consumer left, in milliseconds since 1970.
+pub(crate) const ENDED_AT: &str = "label.amqp.ended-at";
 /// Of a queue with `x-expires`: when it was last used, in milliseconds since 1970.
 pub(crate) const USED_AT: &str = "label.amqp.used-at";
 
@@ -109,6 +111,16 @@ impl Declared {
     pub(crate) fn is_half_deleted(&self) -> bool {
         let has_begun = self.has(DELETING) || self.0.topics.is_empty();
         self.is_from_amqp() && !self.is_exchange() && self.0.holder.is_none() && has_begun
+    }
+
+    /// Whether the queue has ended, and only collects messages for a successor.
+    pub(crate) fn is_lingering(&self) -> bool {
+        self.is_from_amqp() && self.has(ENDED_AT) && !self.is_half_deleted()
+    }
+
+    /// Whether AMQP clients see the queue.
+    pub(crate) fn is_visible(&self) -> bool {
+        !self.is_exchange() && !self.is_half_deleted() && !self.is_lingering()
     }
 
     pub(crate) fn owner(&self) -> Option<Holder> {

@@ -35,6 +35,7 @@ mod headers;
 mod intake;
 mod labels;
 mod limits;
+mod lingering;
 mod management;
 mod message;
 mod meter;

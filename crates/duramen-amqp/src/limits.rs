@@ -154,3 +154,9 @@ pub(crate) const UNUSED_MS: i64 = 60_000;
 
 /// How long the management API waits for the counts of queues.
 pub(crate) const COUNT_WAIT: Duration = Duration::from_secs(5);
+
+/// How long after its last consumer an equal declaration revives an auto-delete queue.
+pub(crate) const REVIVAL_MS: u64 = 2_000;
+
+/// How long a sweeper must have seen such a queue unused and unchanged. This leaves time for a revival.
+pub(crate) const LINGER_TIME: Duration = Duration::from_millis(2 * REVIVAL_MS);

@@ -89,7 +89,7 @@ impl Node {
 
     /// Looks for an AMQP queue.
     pub(crate) fn known_queue(&self, name: &str) -> Result<Option<Declared>, Failure> {
-        Ok(self.known(name)?.filter(|it| !it.is_exchange() && !it.is_half_deleted()))
+        Ok(self.known(name)?.filter(Declared::is_visible))
     }
 
     /// Returns the newest state of a queue, unless it was deleted.

@@ -148,7 +148,10 @@ impl Channel {
             node.refresh().await?;
             queues = node.find_queues(host, &message, needs_fresh_metadata, meter).await?;
         }
-        let queues = queues.ok_or_else(|| Failure::no_exchange(&message.exchange))?;
+        let mut queues = queues.ok_or_else(|| Failure::no_exchange(&message.exchange))?;
+        if queues.is_empty() && !method.mandatory {
+            queues.extend(node.find_lingering(host, &message)?);
+        }
         batch.add(node, session, message, &queues)?;
         Ok(!queues.is_empty())
     }

@@ -163,6 +163,7 @@ impl Client {
         let node = &self.node;
         let is_abandoned = |it: &Declared| {
             it.is_half_deleted()
+                || it.is_lingering()
                 || it.owner().is_some_and(|it| {
                     !node.broker.housekeeping().is_reachable(it.node) || node.is_closed_here(it)
                 })
@@ -172,6 +173,14 @@ impl Client {
             return Ok((queue.clone(), false));
         }
         self.authorize(Operation::Create, name)?;
+        if let Some(queue) = found
+            .as_ref()
+            .filter(|it| !is_exclusive && check_equivalent(it, wanted, &COMPARED).is_ok())
+            && Box::pin(node.revive(queue)).await?
+            && let Some(revived) = node.known_queue(name)?
+        {
+            return Ok((revived, false));
+        }
         // A client whose node has died declares its exclusive queues again at another node.
         if let Some(left) = found
             && let Some(left) = node.confirm(Removal::abandoned(&left)).await?

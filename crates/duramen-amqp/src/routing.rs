@@ -67,6 +67,18 @@ impl Node {
         }
         Ok(Some(router.routes.into_values().collect()))
     }
+
+    /// Returns the lingering queue that an unroutable message is addressed to, also if it was just revived.
+    pub(crate) fn find_lingering(
+        &self,
+        host: &str,
+        message: &Message,
+    ) -> Result<Option<Route>, Failure> {
+        let queue = self.known(&names::full(host, &message.routing_key))?;
+        let queue = queue
+            .filter(|it| message.exchange.is_empty() && !it.is_exchange() && !it.is_half_deleted());
+        Ok(queue.map(|queue| Route { queue, is_delayed: false }))
+    }
 }
 
 /// Routes one message.

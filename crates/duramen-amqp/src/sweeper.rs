@@ -25,6 +25,7 @@ pub(crate) async fn sweep(node: Arc<Node>) {
             started: Instant::now(),
             missed: BTreeMap::new(),
             used: BTreeMap::new(),
+            left: BTreeMap::new(),
         };
         loop {
             sleep(limits::SWEEP_INTERVAL).await;
@@ -37,6 +38,7 @@ pub(crate) async fn sweep(node: Arc<Node>) {
 
 /// Why a queue is deleted.
 enum Reason {
+    LastConsumerLeft,
     Unused,
     OwnerLost,
 }
@@ -48,6 +50,8 @@ struct Sweeper<'a> {
     missed: BTreeMap<NodeId, Instant>,
     /// When each queue with `x-expires` was last seen in use.
     used: BTreeMap<QueueId, Instant>,
+    /// Since when each auto-delete queue is seen unused in the same state.
+    left: BTreeMap<QueueId, (Declared, Instant)>,
 }
 
 impl Sweeper<'_> {
@@ -113,10 +117,11 @@ impl Sweeper<'_> {
         let watched: Vec<_> = queues
             .iter()
             .filter(|it| it.owner().is_none_or(|it| it.node == this))
-            .filter(|it| it.has(CONSUMED) || it.has(EXPIRES))
+            .filter(|it| it.has(CONSUMED) || it.has(EXPIRES) || it.is_lingering())
             .cloned()
             .collect();
         let (before, mut unused) = (std::mem::take(&mut self.used), Vec::new());
+        let mut left = std::mem::take(&mut self.left);
         for (census, queue) in self.node.census(&watched).await.into_iter().zip(watched) {
             let used = match census.is_unused() {
                 true => before.get(&queue.id()).copied().unwrap_or(self.started),
@@ -128,10 +133,14 @@ impl Sweeper<'_> {
                     && used.elapsed().as_millis()
                         > period.min(limits::UNUSED_MS).unsigned_abs().into()
             });
-            if census.is_unused()
-                && (queue.has(CONSUMED) || is_expired)
-                && !self.node.has_lost_owner(&queue)
-            {
+            let mut is_due = census.is_unused() && is_expired;
+            if queue.is_lingering() || (census.is_unused() && queue.has(CONSUMED)) {
+                let seen = left.remove(&queue.id()).filter(|(it, _)| Arc::ptr_eq(&it.0, &queue.0));
+                let since = seen.map_or_else(Instant::now, |it| it.1);
+                self.left.insert(queue.id(), (queue.clone(), since));
+                is_due = since.elapsed() >= limits::LINGER_TIME;
+            }
+            if is_due && !self.node.has_lost_owner(&queue) {
                 unused.push(queue);
             }
         }
@@ -188,20 +197,28 @@ impl Node {
         // A node may have returned, or a consumer may have started meanwhile.
         let is_due = match reason {
             Reason::OwnerLost => self.has_lost_owner(queue),
-            Reason::Unused => self.census_of(queue).await.is_unused(),
+            Reason::Unused | Reason::LastConsumerLeft => {
+                queue.is_lingering() || self.census_of(queue).await.is_unused()
+            }
         };
+        if is_due
+            && matches!(reason, Reason::LastConsumerLeft)
+            && Box::pin(self.linger(queue)).await?
+        {
+            return Ok(());
+        }
         if let Some(owner) = queue.owner().filter(|it| is_due && self.is_gone(it.node)) {
             tracing::info!(queue = queue.name(), node = %owner.node, "deleting an exclusive queue, because its node is unreachable");
         }
         if is_due { Box::pin(self.delete_abandoned(&removal)).await } else { Ok(()) }
     }
 
-    /// Deletes a queue unless it has a consumer.
+    /// Ends an auto-delete queue unless it has a consumer.
     pub(crate) async fn delete_if_unused(&self, queue: &Declared) -> Result<(), Failure> {
         if self.usage.local(queue.id()).all > 0 {
             Ok(())
         } else {
-            self.delete_if_due(queue, Reason::Unused).await
+            self.delete_if_due(queue, Reason::LastConsumerLeft).await
         }
     }
 

@@ -21,7 +21,7 @@ impl Call {
     }
 
     pub(super) fn visible_queues(&self, host: Option<&str>) -> Result<Vec<Declared>, Failure> {
-        let all = self.node.all_known()?.filter(|it| !it.is_exchange() && !it.is_half_deleted());
+        let all = self.node.all_known()?.filter(Declared::is_visible);
         Ok(all.filter(|it| self.shows(host, &Destination::Queue(it.name().to_owned()))).collect())
     }
 
