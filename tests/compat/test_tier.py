@@ -40,6 +40,7 @@ class Cloud:
         self.s3 = create_backend_app("s3")
         self.expiries = {}
         self.uploaders = set()
+        self.before_upload = lambda _: None
 
     @Request.application
     def __call__(self, request):
@@ -52,6 +53,7 @@ class Cloud:
             return Response("<Error><Code>ExpiredToken</Code></Error>", 400)
         if request.method == "PUT":
             self.uploaders.add(token)
+            self.before_upload(request.path)
         return self.s3
 
 
@@ -224,3 +226,30 @@ def test_expired_credentials_are_renewed(cluster, cloud, name):
     write_cold(cluster, name)
     assert consume(cluster, name) == RECORDS
     assert cloud.uploaders - {"setup", *old}
+
+
+def test_catalog_stops_copying_records_that_were_uploaded_meanwhile(cloud, request, monkeypatch):
+    single, chunks = Cluster(1, "--tier=s3://tier/late", "--tier-interval=1s"), []
+    request.addfinalizer(single.stop)
+    uploaded, cataloged = threading.Event(), threading.Event()
+
+    def hold_chunks(path):
+        if path.startswith("/tier/late/") and "/catalog/batches/" in path:
+            chunks.append(path)
+            uploaded.wait(60)
+        if path.startswith("/tier/late/") and "/catalog/manifests/" in path:
+            cataloged.set()
+
+    monkeypatch.setattr(cloud, "before_upload", hold_chunks)
+    run(single, "topic", "create", TOPIC)
+    producer = Producer({"bootstrap.servers": single.kafka})
+    for _ in range(40):
+        producer.produce(TOPIC, bytes(500_000))
+    assert producer.flush(30) == 0
+    run(single, "topic", "alter", TOPIC, TIERED[0], "--config=remote.log.copy.disable=true")
+    wait_for("the first chunk", lambda: chunks)
+    run(single, "topic", "alter", TOPIC, "--config=remote.log.copy.disable=false")
+    wait_for("the upload", lambda: json.loads(run(single, "topic", "describe", TOPIC, "--json"))["tier"]["partitions"][0]["tier_end_offset"] == 40)
+    uploaded.set()
+    assert cataloged.wait(60)
+    assert len(set(chunks)) == 1

@@ -112,8 +112,12 @@ impl<'a> Copier<'a> {
         log: &LogState,
     ) -> Result<Image, CliError> {
         let dir = partition_dir(partition.topic_id, partition.partition.get());
+        // No reader is saved before the first image, so that one may start anywhere.
+        let needed = earlier.as_ref().map_or(u64::MAX, |it| it.saved.start);
         let (mut image, mut known) = match earlier {
-            Some(image) => (self.skip_uploaded(partition, image, log).await?, BTreeSet::new()),
+            Some(image) => {
+                (self.skip_uploaded(partition, image, needed, log).await?, BTreeSet::new())
+            }
             None => (self.begin(partition, log).await?, self.reusable(partition, &dir, log).await?),
         };
         let (mut end, mut restarts) = (log.last_stable_offset, 0);
@@ -128,10 +132,13 @@ impl<'a> Copier<'a> {
             }
             let until = known.first().map_or(end, |next| next.start.min(end));
             let chunk = self.copy_chunk(partition, &dir, from..until).await?;
-            let log = self.state(partition).await?;
+            let (first_log, log) = (log, self.state(partition).await?);
             end = end.max(log.compacted_offset);
             match chunk {
-                Some(chunk) if image.push_read(chunk, &log) => continue,
+                Some(chunk) if image.push_read(chunk, &log) => {
+                    image = self.skip_uploaded(partition, image, needed, first_log).await?;
+                    continue;
+                }
                 Some(_) if restarts == limits::BACKUP_ATTEMPTS => {
                     return Err(CliError::Failed(format!(
                         "the tombstones of {partition} expire faster than the partition is copied: \
@@ -171,11 +178,12 @@ impl<'a> Copier<'a> {
         Ok(image)
     }
 
-    /// Begins a catalog's image again if objects have all of its records by now.
+    /// Begins a catalog's image again if objects have all of its records from `needed` by now.
     async fn skip_uploaded(
         &self,
         partition: &NamedPartition,
         image: Image,
+        needed: u64,
         log: &LogState,
     ) -> Result<Image, CliError> {
         if image.saved.end >= log.last_stable_offset {
@@ -183,7 +191,7 @@ impl<'a> Copier<'a> {
         }
         let fresh = self.begin(partition, log).await?;
         let (old, new) = (&image.saved, &fresh.saved);
-        let is_covered = new.objects.is_some() && new.start <= old.start && old.end <= new.end;
+        let is_covered = new.objects.is_some() && new.start <= needed && old.end <= new.end;
         Ok(if is_covered { fresh } else { image })
     }
 
