@@ -49,7 +49,7 @@ const PROBLEMS_SHOWN: usize = 20;
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct VerifyArgs {
-    /// Data directories, directories of single replicas, or the destination of backups
+    /// Data directories, directories of single replicas, the destination of backups, or a tier
     #[arg(required = true, value_name = "DIR")]
     dirs: Vec<PathBuf>,
 }

@@ -77,7 +77,7 @@ pub(super) fn decode_foreign(local: &ServingNode, list: &[u8]) -> Result<List, B
 }
 
 /// Reads the last record of a list, which shows that the node's store has the objects.
-pub(super) async fn read_newest(log: &Log, list: &List) -> Result<(), BrokerError> {
+pub(super) async fn read_newest(log: &Log, list: &List) -> Result<(), TierError> {
     if let Some(last) = list.items.last() {
         let reading = Box::pin(log.cold.load(list, last.span.end.saturating_sub(1), list.end));
         timeout(limits::TIER_READ_WAIT, reading).await.map_err(|_| TierError::Loading)??;

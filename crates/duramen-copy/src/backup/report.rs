@@ -28,6 +28,9 @@ pub(super) struct Summary {
     #[serde(skip_serializing_if = "Option::is_none")]
     copied_bytes: Option<u64>,
     total_bytes: u64,
+    /// Bytes of the tier's objects that a catalog names.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tier_bytes: Option<u64>,
     /// Whether users, API keys, ACLs and quotas are included.
     security: bool,
     /// The offsets behind open transactions that are not saved.
@@ -63,6 +66,9 @@ impl Summary {
             queues: manifest.queues.len() as u64,
             copied_bytes,
             total_bytes: manifest.files().values().map(|it| u64::from(it.bytes)).sum(),
+            tier_bytes: partitions()
+                .filter_map(|it| Some(it.objects.as_ref()?.0.bytes()))
+                .reduce(u64::saturating_add),
             security: manifest.security.is_some(),
             left_out: left_out.collect(),
         }
@@ -87,7 +93,7 @@ impl fmt::Display for Summary {
             "backup {} of {}: {counts}, {}",
             self.number,
             self.time,
-            DecimalBytes(self.total_bytes)
+            DecimalBytes(self.total_bytes.saturating_add(self.tier_bytes.unwrap_or(0)))
         )?;
         if let Some(bytes) = self.copied_bytes {
             write!(f, " ({} copied)", DecimalBytes(bytes))?;
