@@ -87,6 +87,15 @@ impl Bucket {
         if let Some(key) = self.seen_marker.get() {
             return requests::in_time(key, 0, self.store().size(key)).await.map(drop);
         }
+        match self.find_markers(local).await {
+            // The first upload can be quicker than the markers.
+            Err(TierError::NotShared { .. }) => sleep(2 * limits::TIER_RETRY).await,
+            result => return result,
+        }
+        self.find_markers(local).await
+    }
+
+    async fn find_markers(&self, local: &ServingNode) -> Result<(), TierError> {
         let prefix = nodes_prefix(local);
         let markers = requests::keys(self.store(), &prefix, &|_| true).await?;
         let all: Vec<String> =
