@@ -1,10 +1,11 @@
 //! Threads for blocking work that delays an acknowledgement, such as a sync.
 //!
 //! Tokio's own pool wakes a thread while holding a lock that the thread needs first. The thread
-//! goes back to sleep at once, which costs a second context switch.
+//! goes back to sleep at once, which costs a second context switch. It also uses its threads in turn,
+//! so each has cold caches and keeps its buffers for good. This pool prefers the last one used.
 
 use std::collections::VecDeque;
-use std::sync::{Condvar, Mutex, MutexGuard};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
@@ -23,15 +24,14 @@ type Work = Box<dyn FnOnce() + Send>;
 #[derive(Debug)]
 pub(super) struct Workers {
     state: Mutex<State>,
-    wake: Condvar,
 }
 
 #[derive(Debug)]
 struct State {
     /// Work that no thread has taken yet. Callers limit how much work they submit.
     queue: VecDeque<Queued>,
-    /// Threads that are waiting, or were woken but have not taken work yet.
-    idle: usize,
+    /// The threads that wait and were not woken, in the order in which they began to.
+    idle: Vec<Arc<Condvar>>,
     threads: usize,
 }
 
@@ -49,22 +49,21 @@ impl std::fmt::Debug for Queued {
 
 impl Workers {
     pub(super) const fn new() -> Self {
-        let state = State { queue: VecDeque::new(), idle: 0, threads: 0 };
-        Self { state: Mutex::new(state), wake: Condvar::new() }
+        let state = State { queue: VecDeque::new(), idle: Vec::new(), threads: 0 };
+        Self { state: Mutex::new(state) }
     }
 
     /// Runs the work on one of the threads, inside the caller's runtime.
     pub(super) fn run(&'static self, work: Work) {
-        let is_thread_wanted = {
-            let mut state = self.lock();
-            state.queue.push_back(Queued { work, runtime: Handle::current() });
-            let is_wanted = state.queue.len() > state.idle && state.threads < THREADS_MAX;
-            state.threads += usize::from(is_wanted);
-            is_wanted
-        };
-        if !is_thread_wanted {
-            self.wake.notify_one();
-        } else if let Err(error) = self.start() {
+        let mut state = self.lock();
+        state.queue.push_back(Queued { work, runtime: Handle::current() });
+        let idle = state.idle.pop();
+        let is_thread_wanted = idle.is_none() && state.threads < THREADS_MAX;
+        state.threads += usize::from(is_thread_wanted);
+        drop(state);
+        if let Some(wake) = idle {
+            wake.notify_one();
+        } else if is_thread_wanted && let Err(error) = self.start() {
             self.handle_start_failure(&error);
         }
     }
@@ -94,6 +93,8 @@ impl Workers {
 
     /// Main loop of a thread. Returns after [`IDLE_MAX`] without work.
     fn work(&self) {
+        let wake = Arc::new(Condvar::new());
+        let place = |state: &State| state.idle.iter().rposition(|it| Arc::ptr_eq(it, &wake));
         let mut state = self.lock();
         loop {
             while let Some(Queued { work, runtime }) = state.queue.pop_front() {
@@ -103,12 +104,11 @@ impl Workers {
                 drop(entered);
                 state = self.lock();
             }
-            state.idle += 1;
-            let nothing = |state: &mut State| state.queue.is_empty();
-            let waited = self.wake.wait_timeout_while(state, IDLE_MAX, nothing);
+            state.idle.push(Arc::clone(&wake));
+            let waited = wake.wait_timeout_while(state, IDLE_MAX, |state| place(state).is_some());
             state = waited.unwrap_or_else(poisoned).0;
-            state.idle -= 1;
-            if state.queue.is_empty() {
+            if let Some(place) = place(&state) {
+                state.idle.remove(place);
                 state.threads -= 1;
                 return;
             }
@@ -162,5 +162,24 @@ mod tests {
         }
         assert!(most.load(Ordering::SeqCst) <= THREADS_MAX);
         assert!(WORKERS.lock().queue.is_empty());
+    }
+
+    #[tokio::test]
+    async fn work_in_sequence_stays_on_one_thread() {
+        static POOL: Workers = Workers::new();
+        let together = Arc::new(Barrier::new(4));
+        for together in std::iter::repeat_n(together, 4) {
+            POOL.run(Box::new(move || _ = together.wait()));
+        }
+        let (told, mut ended) = tokio::sync::mpsc::channel(1);
+        let mut used = Vec::new();
+        for told in std::iter::repeat_n(told, 8) {
+            while POOL.lock().idle.len() < 4 {
+                std::thread::yield_now();
+            }
+            POOL.run(Box::new(move || told.try_send(std::thread::current().id()).unwrap()));
+            used.push(ended.recv().await.unwrap());
+        }
+        assert_eq!(used, [used[0]; 8]);
     }
 }
