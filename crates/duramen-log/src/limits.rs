@@ -117,7 +117,7 @@ pub(crate) const JOURNAL_BATCH_BYTES: usize = 1 << 20;
 /// A log with more new bytes syncs its segment, because writing them twice costs more than a sync.
 pub(crate) const JOURNAL_APPEND_BYTES: usize = 64 << 10;
 
-/// A log that has this many bytes only in the journal is synced in the background.
+/// A log that has this many bytes only in the journal, or up to half more, is synced in the background.
 pub(crate) const JOURNAL_RIPE_BYTES: u64 = 256 << 10;
 
 /// A log with more unsynced bytes adds none to the journal. All of them fit into one batch.

@@ -189,6 +189,10 @@ pub const JOURNAL_STREAK: u32 = 8;
 /// Logs that are synced at the same time to make room in the journal. More would delay its own syncs.
 pub const JOURNAL_SYNCS_IN_PARALLEL: usize = 4;
 
+/// Logs that each of these threads syncs before it waits for the async threads. When those are busy,
+/// one at a time would let the journal fill up, and then every write would sync its own segment.
+pub const JOURNAL_SYNCS_IN_A_ROW: usize = 16;
+
 /// Frames are old once they have been in the journal for one to two times this long.
 pub const JOURNAL_AGE: Duration = Duration::from_secs(5);
 

@@ -41,10 +41,11 @@ pub struct Batch<'a> {
 
 impl<'a> Batch<'a> {
     pub(super) fn begin(journal: &'a Journal) -> Result<Self, LogError> {
-        let ring = lock(&journal.ring);
+        let mut ring = lock(&journal.ring);
         ring.check_usable()?;
         let start = lock(&journal.claims).needed().start;
-        let mut batch = Self { journal, ring, start, records: Vec::new(), taken: Vec::new() };
+        let records = std::mem::take(&mut ring.records);
+        let mut batch = Self { journal, ring, start, records, taken: Vec::new() };
         batch.carry_stranded()?;
         Ok(batch)
     }
@@ -73,7 +74,8 @@ impl<'a> Batch<'a> {
     }
 
     fn write(&mut self) -> Result<(), LogError> {
-        let written = self.ring.append(self.start, &std::mem::take(&mut self.records));
+        let written = self.ring.append(self.start, &self.records);
+        self.records.clear();
         lock(&self.journal.claims).set_end(self.ring.end());
         written
     }
@@ -123,6 +125,8 @@ impl<'a> Batch<'a> {
 
 impl Drop for Batch<'_> {
     fn drop(&mut self) {
+        self.records.clear();
+        self.ring.records = std::mem::take(&mut self.records);
         for (log, _, indexes) in &self.taken {
             log.batch_aborted(indexes.start);
         }

@@ -85,7 +85,7 @@ impl Claims {
             self.order.insert((sector, replica));
         }
         holder.claims.push_back(Claim { sector, mark });
-        if log.unsynced_bytes() >= JOURNAL_RIPE_BYTES {
+        if is_ripe(log) {
             self.ripe.insert(replica);
         }
     }
@@ -165,7 +165,7 @@ impl Claims {
     pub(super) fn ripe(&mut self, count: usize) -> Vec<Arc<Log>> {
         let replicas = std::iter::from_fn(|| self.ripe.pop_first());
         let logs = replicas.filter_map(|replica| self.holders.get(&replica)?.usable_log());
-        logs.filter(|log| log.unsynced_bytes() >= JOURNAL_RIPE_BYTES).take(count).cloned().collect()
+        logs.filter(|log| is_ripe(log)).take(count).cloned().collect()
     }
 
     /// Whether [`Self::before`] or [`Self::ripe`] may return a log.
@@ -214,4 +214,10 @@ impl Claims {
         first.sector = sector;
         self.order.insert((sector, replica));
     }
+}
+
+/// Each replica has its own threshold, so that logs with equal loads do not all sync at once.
+fn is_ripe(log: &Log) -> bool {
+    log.unsynced_bytes()
+        >= JOURNAL_RIPE_BYTES + log.identity().replica.get() % 128 * (JOURNAL_RIPE_BYTES / 256)
 }

@@ -29,6 +29,8 @@ pub(super) struct Ring {
     torn: Option<u16>,
     state: State,
     buffer: Vec<u8>,
+    /// The memory for the records of the next batch. It is empty.
+    pub(super) records: Vec<u8>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +51,17 @@ impl Ring {
         let file = disk.open(path, OpenMode::Write)?;
         let writer = disk.open_direct(path)?.unwrap_or_else(|| Arc::clone(&file));
         let len = (file.len()? / DIRECT_BYTES as u64).max(1) * DIRECT_BYTES as u64;
-        Ok(Self { head, file, writer, len, end, torn, state: State::Open, buffer: Vec::new() })
+        Ok(Self {
+            head,
+            file,
+            writer,
+            len,
+            end,
+            torn,
+            state: State::Open,
+            buffer: Vec::new(),
+            records: Vec::new(),
+        })
     }
 
     /// The number of the first sector that is not durable.

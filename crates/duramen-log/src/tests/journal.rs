@@ -131,6 +131,21 @@ fn large_appends_and_full_segments_are_left_to_their_logs() {
 }
 
 #[test]
+fn logs_with_equal_loads_sync_at_different_times() {
+    let node = Node::new(100, 256 << 20);
+    let (logs, mut due) = ([0, 33, 66, 99], Vec::new());
+    for index in 0..19 {
+        for log in logs {
+            node.logs[log].append(&[data_of(index, 1, 20_000)]).unwrap();
+        }
+        node.commit(logs);
+        due.push(node.journal.due(4).iter().filter(|log| log.sync_journaled().is_ok()).count());
+    }
+    due.retain(|count| *count > 0);
+    assert_eq!(due, [1; 4]);
+}
+
+#[test]
 fn only_empty_frames_after_journaled_ones_need_less_room_in_the_journal() {
     let node = Node::new(1, 1 << 20);
     let log = &node.logs[0];

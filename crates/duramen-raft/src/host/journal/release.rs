@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use duramen_log::{Journal, Log, LogError};
 use futures::future::join_all;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::NodeJournal;
@@ -48,7 +49,8 @@ impl NodeJournal {
                     sleep(limits::NO_ROOM_WAIT).await;
                     continue;
                 }
-                let mut logs = journal.due(limits::JOURNAL_SYNCS_IN_PARALLEL);
+                let mut logs =
+                    journal.due(limits::JOURNAL_SYNCS_IN_PARALLEL * limits::JOURNAL_SYNCS_IN_A_ROW);
                 if logs.is_empty() {
                     logs = aging.choose(journal, Instant::now());
                 }
@@ -67,18 +69,26 @@ impl NodeJournal {
     /// Returns whether all logs were synced.
     async fn sync(&self, logs: Vec<Arc<Log>>, fail_stop: &FailStop) -> bool {
         let tasks = &self.parts.env.tasks;
-        let syncs = logs.into_iter().map(|log| async move {
-            let syncing = Arc::clone(&log);
-            let synced = tasks.blocking("log-sync", move || syncing.sync_journaled()).await;
-            if let Err(error @ LogError::Io { .. }) = &synced {
-                fail_stop
-                    .fail(format!("could not sync the log in {}: {error}", log.dir().display()));
-            }
-            matches!(synced, Ok(()) | Err(LogError::Closed))
-        });
-        let is_done = join_all(syncs).await.into_iter().all(|is_synced| is_synced);
-        // Blocking work does not yield in simulations.
-        tokio::task::yield_now().await;
-        is_done
+        let syncs =
+            logs.chunks(logs.len().div_ceil(limits::JOURNAL_SYNCS_IN_PARALLEL)).map(|logs| {
+                let (logs, fail_stop, (done, is_synced)) =
+                    (logs.to_vec(), fail_stop.clone(), oneshot::channel());
+                tasks.blocking_detached("log-sync", move || {
+                    let failures =
+                        logs.into_iter().filter(|log| !sync_log(log, &fail_stop)).count();
+                    _ = done.send(failures == 0);
+                });
+                is_synced
+            });
+        join_all(syncs).await.into_iter().all(|is_synced| is_synced == Ok(true))
     }
+}
+
+/// Returns whether the log needs the journal no longer. Blocks.
+fn sync_log(log: &Log, fail_stop: &FailStop) -> bool {
+    let synced = log.sync_journaled();
+    if let Err(error @ LogError::Io { .. }) = &synced {
+        fail_stop.fail(format!("could not sync the log in {}: {error}", log.dir().display()));
+    }
+    matches!(synced, Ok(()) | Err(LogError::Closed))
 }
