@@ -90,6 +90,9 @@ impl RaftGroup {
         end: LogIndex,
         bytes_max: u64,
     ) -> Result<Option<LogIndex>, LogError> {
+        if from >= end {
+            return Ok(None);
+        }
         let committed = self.progress().borrow().applied_end;
         let replica = Arc::clone(&self.replica);
         let reading = move || {
