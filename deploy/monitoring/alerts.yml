@@ -36,6 +36,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Node {{ $labels.instance }} cannot keep its object store up to date, so disks may fill. Run duramen doctor.
+      - alert: DuramenTierDamaged
+        expr: increase(duramen_store_damaged_reads_total[1h]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: Node {{ $labels.instance }} has read a damaged object from its store. Run duramen verify on the tier.
       - alert: DuramenReplicasOut
         expr: duramen_replicas_out > 0
         for: 5m

@@ -102,8 +102,24 @@ def test_restored_object_with_several_blocks_is_read_without_a_restart(tier):
     old("topic alter events --config remote.storage.enable=true")
     tier.wait_for("events", len(values))
     assert tier.objects(old.json("topic describe events")["id"])[-1].stat().st_size > 3 << 20
+    assert " 4.00 MB (0 B copied)" in "".join(new("restore tier"))
+    assert new("consume events") == values
+
+
+def test_replay_reads_many_blocks_with_each_request(tier):
+    old, new = tier.start("old", tier.options()), tier.start("new", tier.options())
+    old.create("events", options="--partitions 1")
+    producer, values = ck.Producer(old.servers.kafka()), [f"{it:0700000}" for it in range(30)]
+    for value in values:
+        producer.produce("events", value)
+        producer.flush()
+    old("topic alter events --config remote.storage.enable=true")
+    tier.wait_for("events", len(values))
     new("restore tier")
     assert new("consume events") == values
+    requests = re.search(r'store_requests_total{.*"get".*} (\d+)', new.servers.page(1, "/metrics", tls=False)[1])
+    # The footer, the last block for the restore, two single blocks, and the rest in three parts.
+    assert int(requests[1]) <= 7
 
 
 def test_consumer_and_log_name_a_damaged_object(tier):
@@ -121,6 +137,7 @@ def test_consumer_and_log_name_a_damaged_object(tier):
                 wait_for(lambda file=file: f"{damaged.name} is damaged" in new.servers.read(file), new.servers.home / file)
         finally:
             consumer.kill()
+    assert re.search(r"duramen_store_damaged_reads_total [1-9]", new.servers.page(1, "/metrics", tls=False)[1])
 
 
 def test_old_cluster_prunes_catalogs_and_spares_the_objects_of_the_new_one(tier):

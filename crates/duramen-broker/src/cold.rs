@@ -8,6 +8,7 @@ mod error;
 pub(crate) mod requests;
 mod verify;
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -134,32 +135,58 @@ impl Cold {
     ) -> Result<Loaded, TierError> {
         let object = self.object_at(list, offset).await?;
         let (loaded, is_sequential) = self.block(&object, offset).await?;
-        let bytes = if is_sequential { limits::TIER_AHEAD_BYTES } else { 1 };
-        self.load_ahead(list, (loaded.span.end, until), bytes);
+        let rest = loaded.span.end..until;
+        if is_sequential {
+            self.load_ahead(
+                list,
+                rest.clone(),
+                limits::TIER_AHEAD_BYTES,
+                limits::TIER_REQUEST_BYTES,
+            );
+        }
+        // One block shows whether a reader goes on, and may fit where a large request does not.
+        self.load_ahead(list, rest, 1, 1);
         Ok(loaded)
     }
 
-    fn load_ahead(&self, list: &List, (mut next, until): (Offset, Offset), mut bytes: u64) {
+    /// Starts to load about `bytes`. Requests end at multiples of `request_bytes` in their object.
+    fn load_ahead(
+        &self,
+        list: &List,
+        mut offsets: Range<Offset>,
+        mut bytes: u64,
+        request_bytes: u64,
+    ) {
         let Some(cache) = &self.0 else { return };
         for _ in 0..limits::TIER_AHEAD_OBJECTS {
-            if bytes == 0 || next >= until {
+            if offsets.is_empty() {
                 return;
             }
-            let Some(Ok(object)) = self.object_at(list, next).now_or_never() else { return };
-            if let Some(Part::Footer(footer)) = cache.load_ahead(&object, None) {
-                for block in
-                    footer.blocks.iter().filter(|it| (next..until).contains(&it.span.start))
+            let Some(Ok(object)) = self.object_at(list, offsets.start).now_or_never() else {
+                return;
+            };
+            // The footer after the last block is loaded too, so that requests do not pause there.
+            let footer = cache.load_footer_ahead(&object);
+            if bytes == 0 {
+                return;
+            }
+            if let Some(Part::Footer(footer)) = footer {
+                let at = |offset| footer.blocks.partition_point(|it| it.span.start < offset);
+                let blocks = &footer.blocks[at(offsets.start)..at(offsets.end)];
+                for blocks in
+                    blocks.chunk_by(|a, b| a.position / request_bytes == b.position / request_bytes)
                 {
+                    let is_started = cache.load_ahead(&object, blocks);
+                    let rest = blocks.iter().map(|it| it.bytes).fold(bytes, u64::saturating_sub);
+                    bytes = if is_started { rest } else { 0 };
                     if bytes == 0 {
-                        return;
+                        break;
                     }
-                    cache.load_ahead(&object, Some(*block));
-                    bytes = bytes.saturating_sub(block.bytes);
                 }
             } else {
                 bytes = bytes.saturating_sub(object.bytes);
             }
-            next = object.span.end;
+            offsets.start = object.span.end;
         }
     }
 

@@ -23,6 +23,16 @@ pub trait Store: Send + Sync + fmt::Debug {
     /// Returns exactly the bytes of a range. Fails if the range is empty or exceeds the object.
     fn get<'a>(&'a self, name: &'a str, range: Range<u64>) -> Boxed<'a, Result<Bytes, StoreError>>;
 
+    /// Like [`Self::get`], but passes the bytes on in order as they arrive. It can fail after some.
+    fn stream<'a>(
+        &'a self,
+        name: &'a str,
+        range: Range<u64>,
+        sink: Sink<'a>,
+    ) -> Boxed<'a, Result<(), StoreError>> {
+        Box::pin(async move { self.get(name, range).await.map(|bytes| sink(&bytes)) })
+    }
+
     /// Returns the size of an object in bytes.
     fn size<'a>(&'a self, name: &'a str) -> Boxed<'a, Result<u64, StoreError>>;
 
@@ -37,6 +47,9 @@ pub trait Store: Send + Sync + fmt::Debug {
         page: Option<&'a str>,
     ) -> Boxed<'a, Result<Page, StoreError>>;
 }
+
+/// Receives the bytes of a download.
+pub type Sink<'a> = &'a mut (dyn FnMut(&[u8]) + Send);
 
 /// A part of a listing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -6,11 +6,12 @@ use std::ops::Range;
 use bytes::Bytes;
 use duramen_command::error::full_text;
 use duramen_env::Boxed;
-use duramen_env::store::{Page, Store, StoreError};
+use duramen_env::store::{Page, Sink, Store, StoreError};
+use futures::TryStreamExt as _;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
 use object_store::path::Path;
-use object_store::{Error, ObjectStoreExt as _, PutPayload};
+use object_store::{Error, GetOptions, ObjectStore as _, ObjectStoreExt as _, PutPayload};
 
 use crate::request::{check_name, with_deadline};
 use crate::{limits, s3};
@@ -85,6 +86,28 @@ impl Store for Bucket {
                 return Err(StoreError::bad_range(&range));
             }
             Ok(bytes)
+        })
+    }
+
+    fn stream<'a>(
+        &'a self,
+        name: &'a str,
+        range: Range<u64>,
+        sink: Sink<'a>,
+    ) -> Boxed<'a, Result<(), StoreError>> {
+        with_deadline(range.end.saturating_sub(range.start), async move {
+            let options = GetOptions::new().with_range(Some(range.clone()));
+            let response =
+                self.client.get_opts(&self.key(name)?, options).await.map_err(classify)?;
+            let (mut body, mut end) = (response.into_stream(), range.start);
+            while let Some(bytes) = body.try_next().await.map_err(classify)? {
+                end = end.saturating_add(bytes.len() as u64);
+                if end > range.end {
+                    break;
+                }
+                sink(&bytes);
+            }
+            if end == range.end { Ok(()) } else { Err(StoreError::bad_range(&range)) }
         })
     }
 
@@ -198,5 +221,18 @@ mod tests {
             tokio::join!(store.list("a/", Some("one")), respond(&server, "200 OK", body));
         assert_eq!(page, Ok(Page { objects: vec![("a/b".into(), 3)], next: Some("two".into()) }));
         assert!(request.contains("token=one") && request.contains("=tier%2Fa%2F"), "{request}");
+    }
+
+    #[tokio::test]
+    async fn stream_fails_unless_it_has_exactly_its_range() {
+        let (store, server) = start().await;
+        let status = "206 Partial Content\r\ncontent-range: bytes 2-4/9\r\nlast-modified: Thu, 01 Jan 2026 00:00:00 GMT";
+        for body in ["abc", "ab", "abcd"] {
+            let mut received = Vec::new();
+            let mut sink = |bytes: &[u8]| received.extend_from_slice(bytes);
+            let (read, _) =
+                tokio::join!(store.stream("a", 2..5, &mut sink), respond(&server, status, body));
+            assert_eq!(read.ok().map(|()| received), (body == "abc").then(|| b"abc".to_vec()));
+        }
     }
 }

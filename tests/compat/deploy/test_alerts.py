@@ -26,6 +26,17 @@ def test_alert_fires_above_its_threshold_after_its_delay(tmp_path, case):
     firing = 'count by (alertname, instance) (ALERTS{alertstate="firing"})'
     expected = {minutes - 1: [], minutes: [{"labels": f'{{alertname="{alert}",instance="bad"}}', "value": 1}]}
     checks = [{"expr": firing, "eval_time": f"{at}m", "exp_samples": samples} for at, samples in expected.items()]
+    check(tmp_path, series, checks)
+
+
+def test_one_damaged_object_fires_an_alert(tmp_path):
+    series = [{"series": "duramen_store_damaged_reads_total", "values": "0 0 0 1 1"}]
+    expected = {2: [], 4: [{"labels": "{}", "value": 1}]}
+    firing = 'count(ALERTS{alertstate="firing",alertname="DuramenTierDamaged"})'
+    check(tmp_path, series, [{"expr": firing, "eval_time": f"{at}m", "exp_samples": samples} for at, samples in expected.items()])
+
+
+def check(tmp_path, series, checks):
     tests = [{"interval": "1m", "input_series": series, "promql_expr_test": checks}]
     (tmp_path / "test.yml").write_text(yaml.dump({"rule_files": [str(DEPLOY / "monitoring/alerts.yml")], "tests": tests}))
     run("promtool test rules test.yml", cwd=tmp_path)

@@ -17,8 +17,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::TierError;
-use super::requests::{Part, range_of, read};
+use super::requests::{Part, range_of, read, read_blocks};
 use crate::limits;
+use crate::metrics::store::count_damaged;
 
 /// Each part counts at least this much, which keeps the table short.
 const PART_BYTES_MIN: u64 = 64 << 10;
@@ -59,6 +60,13 @@ enum Stage {
     Read(Instant),
 }
 
+/// A part that a request must deliver.
+struct Load {
+    key: Key,
+    bytes: u64,
+    done: watch::Sender<Option<Result<Part, TierError>>>,
+}
+
 impl Slot {
     /// The time of the last use, if the part may be evicted.
     fn idle_since(&self, now: Instant) -> Option<Instant> {
@@ -87,7 +95,8 @@ impl Cache {
         item: &Item,
         block: Option<Block>,
     ) -> Result<(Part, bool), TierError> {
-        let (key, mut outcome) = self.start(item, block, false).ok_or(TierError::Loading)?;
+        let key = key_of(item, block);
+        let mut outcome = self.start(item, &[block], false).ok_or(TierError::Loading)?;
         let part = loop {
             let known = outcome.borrow_and_update().clone();
             match known {
@@ -105,80 +114,108 @@ impl Cache {
         Ok((part, was_ahead))
     }
 
-    /// Starts a load if there is much room. Returns the part if it is already there.
-    pub(super) fn load_ahead(self: &Arc<Self>, item: &Item, block: Option<Block>) -> Option<Part> {
-        let (_, outcome) = self.start(item, block, true)?;
-        let known = outcome.borrow().clone();
-        known?.ok()
+    /// Starts to load a footer if there is much room. Returns it if it is already there.
+    pub(super) fn load_footer_ahead(self: &Arc<Self>, item: &Item) -> Option<Part> {
+        self.start(item, &[None], true)?.borrow().clone()?.ok()
     }
 
+    /// Starts one request for consecutive blocks. Returns `false` unless there is much room.
+    pub(super) fn load_ahead(self: &Arc<Self>, item: &Item, blocks: &[Block]) -> bool {
+        self.start(item, &blocks.iter().copied().map(Some).collect::<Vec<_>>(), true).is_some()
+    }
+
+    /// Starts one request for the first consecutive parts that are absent. Returns the outcome of the
+    /// first part, or `None` if the cache is too busy.
     fn start(
         self: &Arc<Self>,
         item: &Item,
-        block: Option<Block>,
+        parts: &[Option<Block>],
         is_ahead: bool,
-    ) -> Option<(Key, Outcome)> {
-        let range = range_of(item, block);
-        let key =
-            (item.owner.cluster, item.owner.partition, item.name, item.is_adopted, range.start);
+    ) -> Option<Outcome> {
         let mut slots = lock(&self.slots);
-        if let Some(slot) = slots.get(&key) {
-            return Some((key, slot.outcome.clone()));
-        }
-        let (bytes, now) = ((range.end - range.start).max(PART_BYTES_MIN), Instant::now());
-        let loads =
-            slots.values().filter(|it| matches!(it.stage, Stage::Waiting | Stage::Loading)).count();
-        let protected: u64 =
-            slots.values().filter(|it| it.idle_since(now).is_none()).map(|it| it.bytes).sum();
-        let is_busy = loads >= limits::TIER_LOADS_MAX / 2
-            || protected.saturating_add(bytes) > self.bytes_max / 2;
-        if loads >= limits::TIER_LOADS_MAX || (is_ahead && is_busy) {
+        let has = |part: &Option<Block>| slots.contains_key(&key_of(item, *part));
+        let absent: Vec<_> =
+            parts.iter().copied().skip_while(has).take_while(|it| !has(it)).collect();
+        let bytes = absent.iter().map(|it| bytes_of(item, *it)).fold(0, u64::saturating_add);
+        if !absent.is_empty() && !self.admits(&slots, bytes, is_ahead) {
             return None;
         }
-        let (done, outcome) = watch::channel(None);
-        let (stage, is_index) = (Stage::Waiting, block.is_none());
-        slots.insert(key, Slot { outcome: outcome.clone(), bytes, stage, is_ahead, is_index });
+        let mut loads = Vec::new();
+        for part in &absent {
+            let (key, bytes) = (key_of(item, *part), bytes_of(item, *part));
+            let (done, outcome) = watch::channel(None);
+            slots.insert(
+                key,
+                Slot { outcome, bytes, stage: Stage::Waiting, is_ahead, is_index: part.is_none() },
+            );
+            loads.push(Load { key, bytes, done });
+        }
+        let outcome = slots.get(&key_of(item, *parts.first()?))?.outcome.clone();
         drop(slots);
-        let (cache, item) = (Arc::clone(self), *item);
-        let loading = async move {
-            let result = cache.load(key, bytes, &item, block).await;
-            if let Err(error @ TierError::Damaged { .. }) = &result {
-                tracing::warn!(%error, "could not read from the tier");
-            }
-            let has_failed = result.is_err();
-            done.send_replace(Some(result));
-            if has_failed {
-                sleep(limits::TIER_RETRY).await;
-                lock(&cache.slots).remove(&key);
-            }
-        };
-        self.tasks.critical("tier-load", loading).detach();
-        Some((key, outcome))
+        if !loads.is_empty() {
+            let blocks = absent.into_iter().flatten().collect();
+            self.tasks.critical("tier-load", Arc::clone(self).load(*item, blocks, loads)).detach();
+        }
+        Some(outcome)
     }
 
-    async fn load(
-        &self,
-        key: Key,
-        bytes: u64,
-        item: &Item,
-        block: Option<Block>,
-    ) -> Result<Part, TierError> {
+    fn admits(&self, slots: &BTreeMap<Key, Slot>, bytes: u64, is_ahead: bool) -> bool {
+        let loads =
+            slots.values().filter(|it| matches!(it.stage, Stage::Waiting | Stage::Loading)).count();
+        if !is_ahead {
+            return loads < limits::TIER_LOADS_MAX;
+        }
+        let now = Instant::now();
+        let protected: u64 =
+            slots.values().filter(|it| it.idle_since(now).is_none()).map(|it| it.bytes).sum();
+        loads < limits::TIER_LOADS_MAX / 2 && protected.saturating_add(bytes) <= self.bytes_max / 2
+    }
+
+    /// Runs the request for some blocks, or without blocks for a footer or a page.
+    async fn load(self: Arc<Self>, item: Item, blocks: Vec<Block>, loads: Vec<Load>) {
         let turn = self.turn.lock().await;
-        while !self.reserve(key, bytes) {
-            sleep(ROOM_INTERVAL).await;
+        for load in &loads {
+            while !self.reserve(load.key, load.bytes) {
+                sleep(ROOM_INTERVAL).await;
+            }
         }
         drop(turn);
-        let result = read(&*self.store, item, block).await;
-        if let Some(slot) = lock(&self.slots).get_mut(&key) {
+        let (mut waiting, mut failed) = (loads.into_iter(), Vec::new());
+        let mut finish_next = |result: Result<Part, TierError>| {
+            if let Some(load) = waiting.next() {
+                failed.extend(result.is_err().then_some(load.key));
+                self.finish(&load, result);
+            }
+        };
+        if blocks.len() <= 1 {
+            finish_next(read(&*self.store, &item, blocks.first().copied()).await);
+        } else if let Err(error) = read_blocks(&*self.store, &item, &blocks, &mut finish_next).await
+        {
+            std::iter::repeat_n(Err(error), blocks.len()).for_each(finish_next);
+        }
+        if !failed.is_empty() {
+            sleep(limits::TIER_RETRY).await;
+            lock(&self.slots).retain(|key, _| !failed.contains(key));
+        }
+    }
+
+    fn finish(&self, load: &Load, result: Result<Part, TierError>) {
+        if let Err(error @ TierError::Damaged { .. }) = &result {
+            count_damaged(1);
+            tracing::warn!(%error, "could not read from the tier");
+        }
+        if let Some(slot) = lock(&self.slots).get_mut(&load.key) {
             slot.stage =
                 if result.is_ok() { Stage::Unread(Instant::now()) } else { Stage::Loading };
             slot.bytes = match &result {
-                Ok(Part::Block(entries)) => bytes + (entries.len() * size_of::<Entry>()) as u64,
-                Ok(_) => bytes,
+                Ok(Part::Block(entries)) => {
+                    load.bytes + (entries.len() * size_of::<Entry>()) as u64
+                }
+                Ok(_) => load.bytes,
                 Err(_) => 0,
             };
         }
-        result
+        load.done.send_replace(Some(result));
     }
 
     fn reserve(&self, key: Key, bytes: u64) -> bool {
@@ -191,6 +228,21 @@ impl Cache {
         }
         has_room
     }
+}
+
+fn key_of(item: &Item, block: Option<Block>) -> Key {
+    (
+        item.owner.cluster,
+        item.owner.partition,
+        item.name,
+        item.is_adopted,
+        range_of(item, block).start,
+    )
+}
+
+fn bytes_of(item: &Item, block: Option<Block>) -> u64 {
+    let range = range_of(item, block);
+    (range.end - range.start).max(PART_BYTES_MIN)
 }
 
 /// Evicts the parts that were not used for the longest time. Returns whether the rest fits.

@@ -43,14 +43,47 @@ pub(crate) async fn read(
 ) -> Result<Part, TierError> {
     let (key, range) = (item.key(), range_of(item, block));
     let bytes = in_time(&key, range.end - range.start, store.get(&key, range)).await?;
+    decode(item, block, &bytes)
+}
+
+fn decode(item: &Item, block: Option<Block>, bytes: &Bytes) -> Result<Part, TierError> {
     let part = match block {
-        Some(block) => block.decode(item, &bytes).map(|it| Part::Block(it.into())),
+        Some(block) => block.decode(item, bytes).map(|it| Part::Block(it.into())),
         None if item.height == 0 => {
-            Footer::decode(item, &bytes).map(|it| Part::Footer(Arc::new(it)))
+            Footer::decode(item, bytes).map(|it| Part::Footer(Arc::new(it)))
         }
-        None => decode_page(item, &bytes).map(|it| Part::Page(it.into())),
+        None => decode_page(item, bytes).map(|it| Part::Page(it.into())),
     };
-    part.ok_or(TierError::Damaged { key })
+    part.ok_or_else(|| TierError::damaged(item))
+}
+
+/// Reads consecutive blocks with one request, and passes each one on when it is complete. Each has
+/// its own memory, so that it can be evicted alone.
+pub(super) async fn read_blocks(
+    store: &dyn Store,
+    item: &Item,
+    blocks: &[Block],
+    mut each: impl FnMut(Result<Part, TierError>) + Send,
+) -> Result<(), TierError> {
+    let (Some(first), Some(last)) = (blocks.first(), blocks.last()) else { return Ok(()) };
+    let (key, range) = (item.key(), first.position..last.range().end);
+    let (mut blocks, mut buffer) = (blocks, Vec::new());
+    let mut sink = |mut bytes: &[u8]| {
+        while let [block, later @ ..] = blocks
+            && !bytes.is_empty()
+        {
+            let missing = usize::try_from(block.bytes).unwrap_or(usize::MAX) - buffer.len();
+            let (taken, rest) = bytes.split_at(missing.min(bytes.len()));
+            buffer.reserve_exact(missing);
+            buffer.extend_from_slice(taken);
+            bytes = rest;
+            if taken.len() == missing {
+                each(decode(item, Some(*block), &std::mem::take(&mut buffer).into()));
+                blocks = later;
+            }
+        }
+    };
+    in_time(&key, range.end.saturating_sub(range.start), store.stream(&key, range, &mut sink)).await
 }
 
 pub(crate) async fn write(

@@ -17,6 +17,9 @@ pub const TIER_LOADS_MAX: usize = 256;
 /// How far a sequential reader loads ahead: enough for 640 MiB/s at 50 ms a request.
 pub const TIER_AHEAD_BYTES: u64 = 32 << 20;
 
+/// About this much of that distance shares one request, because stores charge for each request.
+pub const TIER_REQUEST_BYTES: u64 = 8 << 20;
+
 /// Objects in this distance that are loaded, if they are small.
 pub const TIER_AHEAD_OBJECTS: usize = 32;
 

@@ -5,11 +5,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duramen_env::Boxed;
-use duramen_env::store::{Page, Store, StoreError};
+use duramen_env::store::{Page, Sink, Store, StoreError};
 
 const REQUESTS: &str = "duramen_store_requests_total";
 const BYTES: &str = "duramen_store_bytes_total";
 const ERRORS: &str = "duramen_store_errors_total";
+const DAMAGED: &str = "duramen_store_damaged_reads_total";
+
+/// Counts reads that have returned wrong bytes.
+pub(crate) fn count_damaged(reads: u64) {
+    metrics::counter!(DAMAGED).increment(reads);
+}
 
 /// A store whose requests appear in the metrics.
 #[derive(Debug)]
@@ -53,6 +59,15 @@ impl Store for CountedStore {
 
     fn get<'a>(&'a self, name: &'a str, range: Range<u64>) -> Boxed<'a, Result<Bytes, StoreError>> {
         counted("get", range.end.saturating_sub(range.start), self.0.get(name, range))
+    }
+
+    fn stream<'a>(
+        &'a self,
+        name: &'a str,
+        range: Range<u64>,
+        sink: Sink<'a>,
+    ) -> Boxed<'a, Result<(), StoreError>> {
+        counted("get", range.end.saturating_sub(range.start), self.0.stream(name, range, sink))
     }
 
     fn size<'a>(&'a self, name: &'a str) -> Boxed<'a, Result<u64, StoreError>> {

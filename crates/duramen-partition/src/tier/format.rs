@@ -136,8 +136,9 @@ impl Footer {
         if object.is_adopted {
             footer.blocks.iter_mut().for_each(|it| it.span = it.span.without_terms());
         }
-        let is_within = footer.blocks.iter().all(|it| it.range().end <= object.bytes);
-        (is_within && Span::join(footer.blocks.iter().map(|it| it.span))? == object.span)
+        let follow = |end, it: &Block| (it.position == end && it.bytes > 0).then(|| it.range().end);
+        (footer.blocks.iter().try_fold(0, follow)? == object.bytes
+            && Span::join(footer.blocks.iter().map(|it| it.span))? == object.span)
             .then_some(footer)
     }
 }

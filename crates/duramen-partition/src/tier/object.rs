@@ -34,7 +34,7 @@ impl Entry {
     }
 }
 
-/// The entries that one request reads.
+/// The entries that are read, verified and cached together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Block {
     /// The records.
