@@ -2,7 +2,7 @@
 //!
 //! A load reserves its memory first, in the order of arrival. Its result cannot be evicted until it
 //! was read or its reader seems to have left, so every reader advances. Loads ahead start only while
-//! less than half of the memory is protected in this way.
+//! less than three quarters of the memory is protected in this way.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -168,7 +168,7 @@ impl Cache {
         let now = Instant::now();
         let protected: u64 =
             slots.values().filter(|it| it.idle_since(now).is_none()).map(|it| it.bytes).sum();
-        loads < limits::TIER_LOADS_MAX / 2 && protected.saturating_add(bytes) <= self.bytes_max / 2
+        loads < limits::TIER_LOADS_MAX / 2 && protected.saturating_add(bytes) <= self.bytes_max / 4 * 3
     }
 
     /// Runs the request for some blocks, or without blocks for a footer or a page.

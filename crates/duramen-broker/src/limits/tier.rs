@@ -14,8 +14,8 @@ pub const TIER_RETRY: Duration = Duration::from_secs(1);
 /// Reads of a node that are under way or wait for memory. Each one needs a connection.
 pub const TIER_LOADS_MAX: usize = 256;
 
-/// How far a sequential reader loads ahead: enough for 640 MiB/s at 50 ms a request.
-pub const TIER_AHEAD_BYTES: u64 = 32 << 20;
+/// How far a sequential reader loads ahead: enough for 800 MiB/s at 50 ms a request.
+pub const TIER_AHEAD_BYTES: u64 = 40 << 20;
 
 /// About this much of that distance shares one request, because stores charge for each request.
 pub const TIER_REQUEST_BYTES: u64 = 8 << 20;
