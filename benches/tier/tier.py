@@ -35,7 +35,7 @@ def program(name: str) -> str:
 def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
     commands = parser.add_subparsers(required=True)
-    for run, gigabytes, limit in [(endure, 10, 480), (produce, 1.5, 150), (replay, 1.5, 150)]:
+    for run, gigabytes, limit in [(endure, 10, 480), (produce, 1.5, 150), (replay, 1.5, 300)]:
         command = commands.add_parser(run.__name__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
         command.set_defaults(run=run)
         add = command.add_argument
@@ -56,6 +56,7 @@ def parse() -> argparse.Namespace:
             add("--outage", type=int, default=60, help="seconds without the store")
             add("--source", default="{tier}/{cluster}", help="argument of duramen restore")
         if run is replay:
+            add("--pairs", type=int, default=5, help="replays and downloads in each setting")
             add("--delay-ms", type=int, default=50, help="time added to each request")
             add("--readers", type=int, default=100, help="simultaneous cold readers")
     return parser.parse_args()

@@ -149,7 +149,10 @@ def endure(options: Namespace) -> None:
                 time.sleep(max(0, cataloged - time.monotonic()))
                 report("restore", restore(options, cluster, history))
         with step("replace a node"):
-            report("replace a node", replace(cluster))
+            # Each node in turn, because the loss of a leader takes longer.
+            times = [round(replace(cluster), 2) for _ in range(3)]
+            say(f"seconds of each replacement: {times}")
+            report("replace a node", sum(times) / len(times))
 
     history.write(cluster, records_in(options.first_gigabytes))
     recover(settle())

@@ -1,6 +1,7 @@
 """Measures what a tier costs producers, and the speed and memory of cold reads."""
 
 import itertools
+import os
 import statistics
 import threading
 import time
@@ -64,18 +65,30 @@ def download_rate(store: Store, keys: list[str], streams: int) -> float:
         return sum(pool.map(store.download, keys)) / 1e6 / (time.monotonic() - start)
 
 
-def compare(name: str, cluster: Cluster, store: Store, count: int) -> None:
-    restart(cluster, store)
-    with duramen.connect(cluster.servers()) as client:
-        start = time.monotonic()
-        with client.replay(TOPIC, until=count) as consumer:
-            assert [it.offset for it in consumer.records(timeout=30)] == list(range(count))
-        rate = count * RECORD_BYTES / 1e6 / (time.monotonic() - start)
-    say(f"{name}: cold replay {rate:.0f} MB/s")
+def replay_rate(cluster: Cluster, count: int) -> float:
+    """The nodes' caches hold only the end of the previous replay."""
+    start = time.monotonic()
+    offsets = cluster.run("consume", TOPIC, f"-n{count}", "--template={offset}").split()
+    assert list(map(int, offsets)) == list(range(count))
+    return count * RECORD_BYTES / 1e6 / (time.monotonic() - start)
+
+
+def compare(name: str, options: Namespace, cluster: Cluster, store: Store, count: int) -> None:
     keys = [key for key, size in record_objects(cluster, store).items() if size >= RECORD_BYTES]
-    for streams in (1, 4) if cluster.store else ():
-        plain = download_rate(store, keys, streams)
-        say(f"{name}: downloads, {streams} at a time, {plain:.0f} MB/s, ratio {rate / plain:.2f} (goal: at least 0.8)")
+    runs = [(replay_rate(cluster, count), download_rate(store, keys, 1), download_rate(store, keys, 4)) for _ in range(options.pairs)]
+    say("{}: replay {:.0f} MB/s, one download {:.0f}, four {:.0f}".format(name, *map(statistics.median, zip(*runs, strict=True))))
+    if ratios := [rate / plain for rate, plain, _ in runs if plain]:
+        say(f"{name}: ratio to one download {statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f}; goal: at least 0.8)")
+
+
+def divide_cores(cluster: Cluster, store: Store) -> None:
+    """Gives the store half of the cores, and the nodes and all readers the others."""
+    cores = sorted(os.sched_getaffinity(0))
+    os.sched_setaffinity(0, cores[len(cores) // 2 :])
+    store.kill()
+    store.start()
+    os.sched_setaffinity(0, cores[: (len(cores) + 1) // 2])
+    restart(cluster, store)
 
 
 def crowd(cluster: Cluster, readers: int, count: int) -> None:
@@ -106,9 +119,14 @@ def replay(options: Namespace) -> None:
     cluster.await_trim()
     count = records_in(options.gigabytes) - (3 * SEGMENT_BYTES // RECORD_BYTES + 1 if cluster.store else 0)
     assert count >= options.readers, "too few records are cold: raise --gigabytes"
+    os.sync()
     with step("direct replay"):
-        compare("direct", cluster, store, count)
+        compare("direct", options, cluster, store, count)
     with step("delayed replay"):
-        compare(f"{options.delay_ms} ms added", cluster, standin(f"-forward={store.port}", f"-delay={options.delay_ms}ms"), count)
+        restart(cluster, slow := standin(f"-forward={store.port}", f"-delay={options.delay_ms}ms"))
+        compare(f"{options.delay_ms} ms added", options, cluster, slow, count)
     restart(cluster, store)
     crowd(cluster, options.readers, count)
+    with step("replay with divided cores"):
+        divide_cores(cluster, store)
+        compare("divided cores", options, cluster, store, count)
