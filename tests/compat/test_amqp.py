@@ -12,6 +12,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 
+import amqp
 import pika
 import pytest
 from pika import BasicProperties as Properties
@@ -314,7 +315,7 @@ def test_reply_queue_gets_what_was_sent_while_its_client_reconnected(sender, rec
         assert drain(receiver, name) == [reply]
 
 
-@pytest.mark.parametrize("change", ["message", "binding", "durable", "exclusive"])
+@pytest.mark.parametrize("change", ["message", "binding", "deleted", "durable", "exclusive"])
 def test_auto_delete_queue_leaves_nothing_else_to_its_successor(sender, receiver, name, change):
     receiver.queue_declare(name, auto_delete=True)
     if change == "message":
@@ -324,9 +325,35 @@ def test_auto_delete_queue_leaves_nothing_else_to_its_successor(sender, receiver
         sender.queue_bind(name, "amq.direct", name)
     receiver.basic_cancel(Consumer(receiver, name).tag)
     sender.basic_publish("", name, "between")
+    if change == "deleted":
+        receiver.queue_delete(name)
     receiver.queue_declare(name, auto_delete=True, durable=change == "durable", exclusive=change == "exclusive")
     sender.basic_publish("amq.direct", name, "bound")
     assert drain(receiver, name) == []
+
+
+def test_reply_queue_gets_what_was_sent_while_its_consumer_was_cancelled(cluster, sender, name):
+    received, sent = [], [str(it) for it in range(100)]
+    with amqp.Connection(addresses(cluster)[-1]) as connection, ThreadPoolExecutor(1) as pool:
+        channel = connection.channel()
+        channel.queue_declare(name, auto_delete=True)
+        sending = pool.submit(lambda: [sender.basic_publish("", name, it) for it in sent])
+        while not sending.done():
+            tag = channel.basic_consume(name, no_ack=True, callback=lambda it: received.append(bytes(it.body).decode()))
+            with suppress(TimeoutError):
+                connection.drain_events(1)
+            channel.basic_cancel(tag)
+            channel.queue_declare(name, auto_delete=True)
+    assert received + drain(sender, name) == sent
+
+
+def test_queue_with_a_consumer_returns_if_it_was_marked_as_ended(cluster, sender, receiver, name):
+    receiver.queue_declare(name, auto_delete=True)
+    consumer = Consumer(receiver, name)
+    duramen(cluster, f"queue alter {name} --set label.amqp.ended-at=1")
+    wait_for(lambda: "ended-at" not in duramen(cluster, f"queue describe {name} --json") and exists(sender, name))
+    sender.basic_publish("", name, "kept", mandatory=True)
+    assert consumer.until(1) == ["kept"]
 
 
 def test_deleting_a_queue_cancels_its_consumers(sender, receiver, name):
@@ -596,6 +623,10 @@ def test_secured_node(tmp_path):
         ]:
             with refused(403, "no permission"):
                 call(fresh(shop))
+        servers.json("acl add --for shop --allow all --queue replies")
+        admin.basic_cancel(Consumer(admin, admin.queue_declare("replies", auto_delete=True).method.queue).tag)
+        with refused(403, "no permission"):
+            fresh(shop).queue_declare("replies", auto_delete=True)
         # The node would delete this topic with the temporary queue.
         servers.json("topic create left --config label.created-for-queue=left")
         servers.json("acl add --for shop --allow read --topic left")

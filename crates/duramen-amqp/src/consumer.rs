@@ -23,6 +23,7 @@ use crate::error::{Code, Failure};
 use crate::feed::Feed;
 use crate::format::{Content, short};
 use crate::labels::{CONSUMER_TIMEOUT, DELIVERY_LIMIT, Declared, SINGLE_CONSUMER};
+use crate::lingering::Taking;
 use crate::message::Message;
 use crate::node::{Node, with_retries};
 use crate::queues::DIRECT_REPLY_TO;
@@ -108,7 +109,8 @@ impl Channel {
                 .queues()
                 .leave(&node.own, feed.queue.name(), &feed.request(1).take.worker)
                 .await;
-            Box::pin(counted.remove()).await;
+            let taking = if feed.needs_ack { Taking::Acknowledged } else { Taking::Unacknowledged };
+            Box::pin(counted.remove(taking)).await;
             if feed.stopping().now_or_never().is_none() {
                 tokio::select! {
                     _ = ended.send(Ended { id, result }) => {}

@@ -58,9 +58,7 @@ impl Node {
         holder: Holder,
     ) -> Result<bool, BrokerError> {
         // Publishers rely on the permissions of this topic, although it does not exist.
-        for operation in [Operation::Create, Operation::Read] {
-            session.authorize(operation, Resource::Topic(&topic_name(&queue.name, 0)))?;
-        }
+        authorize_own_topic(session, &queue.name)?;
         let edit = QueueEdit {
             name: queue.name,
             set: queue.settings,
@@ -72,6 +70,14 @@ impl Node {
             created => created.map(|_| true),
         }
     }
+}
+
+/// Checks the permissions that the creation of a queue's topic needs.
+pub(crate) fn authorize_own_topic(session: &Session, queue: &str) -> Result<(), BrokerError> {
+    for operation in [Operation::Create, Operation::Read] {
+        session.authorize(operation, Resource::Topic(&topic_name(queue, 0)))?;
+    }
+    Ok(())
 }
 
 /// Returns the labels with their settings. The broker refuses those that need a higher level.

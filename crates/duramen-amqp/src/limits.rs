@@ -158,5 +158,11 @@ pub(crate) const COUNT_WAIT: Duration = Duration::from_secs(5);
 /// How long after its last consumer an equal declaration revives an auto-delete queue.
 pub(crate) const REVIVAL_MS: u64 = 2_000;
 
+/// From this age on, an equal declaration replaces such a queue. Until then, a revival may be under way.
+pub(crate) const REPLACEMENT_MS: u64 = 3_000;
+
+/// A message of up to this age may have been on its way to a consumer.
+pub(crate) const IN_FLIGHT_MS: u64 = 500;
+
 /// How long a sweeper must have seen such a queue unused and unchanged. This leaves time for a revival.
 pub(crate) const LINGER_TIME: Duration = Duration::from_millis(2 * REVIVAL_MS);

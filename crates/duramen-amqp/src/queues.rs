@@ -176,7 +176,7 @@ impl Client {
         if let Some(queue) = found
             .as_ref()
             .filter(|it| !is_exclusive && check_equivalent(it, wanted, &COMPARED).is_ok())
-            && Box::pin(node.revive(queue)).await?
+            && Box::pin(node.revive(&self.session(), queue)).await?
             && let Some(revived) = node.known_queue(name)?
         {
             return Ok((revived, false));
@@ -238,7 +238,10 @@ impl Client {
         let session = self.session();
         let queue = match self.open_queue(Operation::Delete, name).await {
             Ok(queue) => queue,
-            missing => return ignore_missing(missing).map(|()| 0),
+            missing => {
+                ignore_missing(missing)?;
+                return with_retries(|| self.delete_lingering(name)).await.map(|()| 0);
+            }
         };
         let counts = match with_retries(|| node.count_messages(&session, &queue)).await {
             Ok(counts) => counts,
@@ -254,6 +257,15 @@ impl Client {
             return Err(Code::PreconditionFailed.because(format!("queue '{name}' not empty")));
         }
         with_retries(|| node.delete_queue(&session, &removal, false)).await.map(|()| counts.ready)
+    }
+
+    async fn delete_lingering(&self, name: &str) -> Result<(), Failure> {
+        if let Some(queue) = self.node.known(&self.full(name))?.filter(Declared::is_lingering)
+            && let Some(removal) = self.node.confirm(Removal::abandoned(&queue)).await?
+        {
+            self.node.delete_abandoned(&removal).await?;
+        }
+        Ok(())
     }
 
     /// Deletes the queues of a closed connection. After an error, the sweeper deletes them.

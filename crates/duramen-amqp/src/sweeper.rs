@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::error::{Code, Failure, ignore_missing};
 use crate::labels::{CONSUMED, Declared, EXPIRES, USED_AT};
 use crate::limits;
+use crate::lingering::Taking;
 use crate::node::{Node, with_retries};
 use crate::removal::Removal;
 
@@ -25,7 +26,7 @@ pub(crate) async fn sweep(node: Arc<Node>) {
             started: Instant::now(),
             missed: BTreeMap::new(),
             used: BTreeMap::new(),
-            left: BTreeMap::new(),
+            unused_since: BTreeMap::new(),
         };
         loop {
             sleep(limits::SWEEP_INTERVAL).await;
@@ -38,7 +39,7 @@ pub(crate) async fn sweep(node: Arc<Node>) {
 
 /// Why a queue is deleted.
 enum Reason {
-    LastConsumerLeft,
+    LastConsumerLeft(Taking),
     Unused,
     OwnerLost,
 }
@@ -51,7 +52,7 @@ struct Sweeper<'a> {
     /// When each queue with `x-expires` was last seen in use.
     used: BTreeMap<QueueId, Instant>,
     /// Since when each auto-delete queue is seen unused in the same state.
-    left: BTreeMap<QueueId, (Declared, Instant)>,
+    unused_since: BTreeMap<QueueId, (Declared, Instant)>,
 }
 
 impl Sweeper<'_> {
@@ -65,7 +66,9 @@ impl Sweeper<'_> {
         node.close_deprived_clients()?;
         let outdated: Vec<_> = queues
             .iter()
-            .filter(|it| node.outdated_counts(it).is_some() || node.needs_note(it))
+            .filter(|it| {
+                node.outdated_counts(it).is_some() || node.needs_note(it) || it.is_lingering()
+            })
             .collect();
         let mut due: Vec<_> =
             self.unused(&queues).await.into_iter().map(|it| (it, Reason::Unused)).collect();
@@ -89,6 +92,7 @@ impl Sweeper<'_> {
         for queue in outdated {
             report(queue, node.record_consumers(queue).await);
             report(queue, node.note_use(queue).await);
+            report(queue, node.revive_if_used(queue).await);
         }
         let delete = |(queue, reason): (Declared, Reason)| async move {
             report(&queue, node.delete_if_due(&queue, reason).await)
@@ -121,7 +125,7 @@ impl Sweeper<'_> {
             .cloned()
             .collect();
         let (before, mut unused) = (std::mem::take(&mut self.used), Vec::new());
-        let mut left = std::mem::take(&mut self.left);
+        let mut unused_since = std::mem::take(&mut self.unused_since);
         for (census, queue) in self.node.census(&watched).await.into_iter().zip(watched) {
             let used = match census.is_unused() {
                 true => before.get(&queue.id()).copied().unwrap_or(self.started),
@@ -134,10 +138,11 @@ impl Sweeper<'_> {
                         > period.min(limits::UNUSED_MS).unsigned_abs().into()
             });
             let mut is_due = census.is_unused() && is_expired;
-            if queue.is_lingering() || (census.is_unused() && queue.has(CONSUMED)) {
-                let seen = left.remove(&queue.id()).filter(|(it, _)| Arc::ptr_eq(&it.0, &queue.0));
+            if census.is_unused() && (queue.has(CONSUMED) || queue.is_lingering()) {
+                let seen =
+                    unused_since.remove(&queue.id()).filter(|(it, _)| Arc::ptr_eq(&it.0, &queue.0));
                 let since = seen.map_or_else(Instant::now, |it| it.1);
-                self.left.insert(queue.id(), (queue.clone(), since));
+                self.unused_since.insert(queue.id(), (queue.clone(), since));
                 is_due = since.elapsed() >= limits::LINGER_TIME;
             }
             if is_due && !self.node.has_lost_owner(&queue) {
@@ -197,13 +202,11 @@ impl Node {
         // A node may have returned, or a consumer may have started meanwhile.
         let is_due = match reason {
             Reason::OwnerLost => self.has_lost_owner(queue),
-            Reason::Unused | Reason::LastConsumerLeft => {
-                queue.is_lingering() || self.census_of(queue).await.is_unused()
-            }
+            Reason::Unused | Reason::LastConsumerLeft(_) => self.census_of(queue).await.is_unused(),
         };
         if is_due
-            && matches!(reason, Reason::LastConsumerLeft)
-            && Box::pin(self.linger(queue)).await?
+            && let Reason::LastConsumerLeft(taking) = reason
+            && Box::pin(self.linger(queue, taking)).await?
         {
             return Ok(());
         }
@@ -214,11 +217,15 @@ impl Node {
     }
 
     /// Ends an auto-delete queue unless it has a consumer.
-    pub(crate) async fn delete_if_unused(&self, queue: &Declared) -> Result<(), Failure> {
+    pub(crate) async fn end_if_unused(
+        &self,
+        queue: &Declared,
+        taking: Taking,
+    ) -> Result<(), Failure> {
         if self.usage.local(queue.id()).all > 0 {
             Ok(())
         } else {
-            self.delete_if_due(queue, Reason::LastConsumerLeft).await
+            self.delete_if_due(queue, Reason::LastConsumerLeft(taking)).await
         }
     }
 

@@ -15,6 +15,7 @@ use crate::client::Client;
 use crate::error::{Code, Failure};
 use crate::labels::{AUTO_DELETE, CONSUMED, Declared, EXPIRES, Holder, flags};
 use crate::limits;
+use crate::lingering::Taking;
 use crate::node::{Node, with_retries};
 
 /// The consumers and connections of this node.
@@ -88,13 +89,13 @@ pub(crate) struct Counted {
 
 impl Counted {
     /// Ends the consumer, and deletes its queue if that is due. The sweeper handles errors.
-    pub(crate) async fn remove(self) {
+    pub(crate) async fn remove(self, taking: Taking) {
         let (node, queue) = (Arc::clone(&self.node), self.queue.clone());
         drop(self);
         drop(node.record_consumers(&queue).await);
         let Ok(Some(queue)) = node.current(&queue) else { return };
         if queue.has(AUTO_DELETE) {
-            drop(node.delete_if_unused(&queue).await);
+            drop(node.end_if_unused(&queue, taking).await);
         } else {
             drop(node.note_use(&queue).await);
         }
