@@ -104,16 +104,17 @@ impl<'a> Copier<'a> {
 
     /// Extends an image, or begins one, up to the last stable offset of `log`. The result starts
     /// later if records are deleted before they are copied. It ends later if compaction has passed
-    /// that offset, because later records may then replace removed ones.
+    /// that offset, because later records may then replace removed ones. Saved readers may need the
+    /// records from `needed` on.
     pub(super) async fn batches(
         &self,
         partition: &NamedPartition,
         earlier: Option<Image>,
+        needed: u64,
         log: &LogState,
     ) -> Result<Image, CliError> {
         let dir = partition_dir(partition.topic_id, partition.partition.get());
-        // No reader is saved before the first image, so that one may start anywhere.
-        let needed = earlier.as_ref().map_or(u64::MAX, |it| it.saved.start);
+
         let (mut image, mut known) = match earlier {
             Some(image) => {
                 (self.skip_uploaded(partition, image, needed, log).await?, BTreeSet::new())
@@ -132,11 +133,11 @@ impl<'a> Copier<'a> {
             }
             let until = known.first().map_or(end, |next| next.start.min(end));
             let chunk = self.copy_chunk(partition, &dir, from..until).await?;
-            let (first_log, log) = (log, self.state(partition).await?);
-            end = end.max(log.compacted_offset);
+            let current = self.state(partition).await?;
+            end = end.max(current.compacted_offset);
             match chunk {
-                Some(chunk) if image.push_read(chunk, &log) => {
-                    image = self.skip_uploaded(partition, image, needed, first_log).await?;
+                Some(chunk) if image.push_read(chunk, &current) => {
+                    image = self.skip_uploaded(partition, image, needed, log).await?;
                     continue;
                 }
                 Some(_) if restarts == limits::BACKUP_ATTEMPTS => {
@@ -146,14 +147,14 @@ impl<'a> Copier<'a> {
                     )));
                 }
                 Some(_) => (known, restarts) = (BTreeSet::new(), restarts + 1),
-                None if log.log_start_offset > from => {}
+                None if current.log_start_offset > from => {}
                 None => {
                     return Err(CliError::Failed(format!(
                         "{partition} returned no record at offset {from}: run the backup again"
                     )));
                 }
             }
-            image = self.begin(partition, &log).await?;
+            image = self.begin(partition, &current).await?;
         }
         Ok(image)
     }
@@ -178,7 +179,7 @@ impl<'a> Copier<'a> {
         Ok(image)
     }
 
-    /// Begins a catalog's image again if objects have all of its records from `needed` by now.
+    /// Restarts a catalog's image if the tier now holds all its records from `needed` on.
     async fn skip_uploaded(
         &self,
         partition: &NamedPartition,

@@ -98,8 +98,9 @@ impl Backup<'_> {
         let topics = catalog(self.client).await?.0;
         let first = topics.iter().flat_map(partitions);
         let copying = self.progress.run_jobs("partitions", first, |it| async move {
-            let copying =
-                async { self.copier.batches(&it, None, &self.copier.state(&it).await?).await };
+            let copying = async {
+                self.copier.batches(&it, None, u64::MAX, &self.copier.state(&it).await?).await
+            };
             Ok(unless_deleted(copying.await)?.map(|image| (it, image)))
         });
         self.images.replace(copying.await?.into_iter().flatten().collect());
@@ -194,7 +195,8 @@ impl Backup<'_> {
         let (log, end) = self.waiter.wait(&self.copier, partition).await?;
         let earlier = self.images.borrow_mut().remove(partition).and_then(|it| it.trimmed(start));
         let earlier = earlier.filter(|_| !is_planted(Planted::BackupIgnoresNeededRecords));
-        let image = self.copier.batches(partition, earlier, &log).await?;
+        let needed = earlier.as_ref().map_or(log.log_start_offset, |it| it.saved.start);
+        let image = self.copier.batches(partition, earlier, needed, &log).await?;
         let left_out = end.saturating_sub(image.saved.end);
         let saved = SavedPartition { left_out, ..image.saved.clone() };
         self.images.borrow_mut().insert(partition.clone(), image);
