@@ -152,7 +152,7 @@ fn report(report: v1::DescribeNodeResponse) -> NodeReport {
         has_hidden_topics: report.has_hidden_topics,
         unenforced_settings: report.unenforced_settings,
         dead_letter_settings: report.dead_letter_settings.into_iter().map(setting).collect(),
-        tier: report.tier.map(crate::topic::tier::report),
+        tier: report.tier.map(Into::into),
     }
 }
 

@@ -4,7 +4,7 @@ mod delete;
 mod moves;
 mod partitions;
 mod settings;
-pub(crate) mod tier;
+mod tier;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -313,7 +313,7 @@ async fn ask_nodes(
         if theirs.id != topic.id.as_bytes()[..] {
             continue;
         }
-        tiers.extend(report.map(tier::report));
+        tiers.extend(report.map(Into::into));
         for told in theirs.partitions {
             let known = topic.partitions.iter_mut().find(|known| known.id.get() == told.id);
             let Some(known) = known else { continue };

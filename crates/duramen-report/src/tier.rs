@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use duramen_proto::v1;
 use indicatif::HumanDuration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -46,6 +47,29 @@ pub struct PartitionTierJson {
     pub paused: bool,
     /// Whether there is an error, or an upload is long overdue.
     pub stalled: bool,
+}
+
+impl From<v1::TierReport> for TierReport {
+    fn from(told: v1::TierReport) -> Self {
+        let partitions = told.partitions.into_iter().map(|it| PartitionTierJson {
+            topic: it.topic,
+            partition: it.partition,
+            local_start_offset: it.local_start_offset,
+            tier_end_offset: it.tier_end_offset,
+            local_bytes: it.local_bytes,
+            tier_bytes: it.tier_bytes,
+            pending_bytes: it.pending_bytes,
+            pending_age_ms: it.pending_age_ms,
+            last_error: it.last_error,
+            paused: it.paused,
+            stalled: it.stalled,
+        });
+        Self {
+            has_store: told.has_store,
+            disk_full_in_ms: told.disk_full_in_ms,
+            partitions: partitions.collect(),
+        }
+    }
 }
 
 impl TierJson {

@@ -2,31 +2,9 @@
 
 use duramen_command::error::CliError;
 use duramen_command::{output, table};
-use duramen_proto::v1;
-use duramen_report::tier::{PartitionTierJson, TierJson, TierReport, rough_time};
-use indicatif::DecimalBytes;
 
-/// Converts a node's report to the form that the command shares with the HTTP API.
-pub(crate) fn report(told: v1::TierReport) -> TierReport {
-    let partitions = told.partitions.into_iter().map(|it| PartitionTierJson {
-        topic: it.topic,
-        partition: it.partition,
-        local_start_offset: it.local_start_offset,
-        tier_end_offset: it.tier_end_offset,
-        local_bytes: it.local_bytes,
-        tier_bytes: it.tier_bytes,
-        pending_bytes: it.pending_bytes,
-        pending_age_ms: it.pending_age_ms,
-        last_error: it.last_error,
-        paused: it.paused,
-        stalled: it.stalled,
-    });
-    TierReport {
-        has_store: told.has_store,
-        disk_full_in_ms: told.disk_full_in_ms,
-        partitions: partitions.collect(),
-    }
-}
+use duramen_report::tier::{TierJson, rough_time};
+use indicatif::DecimalBytes;
 
 pub(super) fn print(tier: &TierJson) -> Result<(), CliError> {
     let rows = tier.partitions.iter().map(|it| {

@@ -1,7 +1,7 @@
 //! Collects what the nodes know about the tier of a topic.
 
 use duramen_broker::{Broker, Session};
-use duramen_report::tier::{PartitionTierJson, TierJson, TierReport};
+use duramen_report::tier::{TierJson, TierReport};
 use serde::{Deserialize, Serialize};
 
 use super::Context;
@@ -28,25 +28,7 @@ pub(super) async fn report(
     session: &Session,
     topic: Option<&str>,
 ) -> Option<TierReport> {
-    let told = broker.tier().describe(session, topic).await?;
-    let partitions = told.partitions.into_iter().map(|it| PartitionTierJson {
-        topic: it.topic,
-        partition: it.partition,
-        local_start_offset: it.local_start_offset,
-        tier_end_offset: it.tier_end_offset,
-        local_bytes: it.local_bytes,
-        tier_bytes: it.tier_bytes,
-        pending_bytes: it.pending_bytes,
-        pending_age_ms: it.pending_age_ms,
-        last_error: it.last_error,
-        paused: it.paused,
-        stalled: it.stalled,
-    });
-    Some(TierReport {
-        has_store: told.has_store,
-        disk_full_in_ms: told.disk_full_in_ms,
-        partitions: partitions.collect(),
-    })
+    broker.tier().describe(session, topic).await.map(TierReport::from)
 }
 
 /// Asks the other nodes only if the topic is tiered.
