@@ -144,6 +144,12 @@ def endure(options: Namespace) -> None:
         return time.monotonic() + 3 * INTERVAL
 
     def recover(cataloged: float) -> None:
+        # Kafka's consumer creates the shards of the groups, so both measurements must follow one.
+        for name, read in [("the SDK", through_sdk), ("confluent-kafka", through_kafka)]:
+            with step(f"read through {name}"):
+                start, ends = time.monotonic(), cluster.partitions("high_watermark")
+                history.check(read(cluster), ends)
+                say(f"{name} read all {sum(ends)} records at their offsets, {sum(ends) * RECORD_BYTES / 1e6 / (time.monotonic() - start):.0f} MB/s")
         with step("restore"):
             if cluster.store:
                 time.sleep(max(0, cataloged - time.monotonic()))
@@ -159,10 +165,4 @@ def endure(options: Namespace) -> None:
     with step("write during faults"):
         write_with_faults(options, cluster, store, history)
     say(f"failed writes: {dict(Counter(history.errors.values()))}")
-    cataloged = settle()
-    for name, read in [("the SDK", through_sdk), ("confluent-kafka", through_kafka)]:
-        with step(f"read through {name}"):
-            start, ends = time.monotonic(), cluster.partitions("high_watermark")
-            history.check(read(cluster), ends)
-            say(f"{name} read all {sum(ends)} records at their offsets, {sum(ends) * RECORD_BYTES / 1e6 / (time.monotonic() - start):.0f} MB/s")
-    recover(cataloged)
+    recover(settle())
