@@ -2,12 +2,15 @@
 
 import json
 import os
+import re
 import subprocess
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from datetime import UTC, datetime
 from pathlib import Path
+from urllib.request import urlopen
 
 import boto3
 import pytest
@@ -253,3 +256,27 @@ def test_catalog_stops_copying_records_that_were_uploaded_meanwhile(cloud, reque
     uploaded.set()
     assert cataloged.wait(60)
     assert len(set(chunks)) == 1
+
+
+def test_readers_cross_to_a_log_that_is_being_trimmed(cluster, name):
+    run(cluster, "topic", "create", name, "--config=segment.bytes=65536", *TIERED)
+    with ThreadPoolExecutor(1) as pool:
+        trimming = pool.submit(fill_cold, cluster, name)
+        while not trimming.done():
+            read = consume(cluster, name)
+            assert read == RECORDS[: len(read)]
+        trimming.result()
+    assert consume(cluster, name) == RECORDS
+
+
+def test_tiered_partition_falls_asleep(cloud, request):
+    single = Cluster(1, *(it for it in TIER if "interval" not in it))
+    request.addfinalizer(single.stop)
+    write_cold(single, TOPIC)
+
+    def awake():
+        with urlopen(f"http://{single.nodes[1]['http']}/metrics", timeout=30) as page:
+            groups = dict(re.findall(r"(?m)^duramen_groups(\w*) (\d+)", page.read().decode()))
+        return int(groups[""]) - int(groups["_hibernating"])
+
+    wait_for("all but the metadata to sleep", lambda: awake() == 1)

@@ -118,8 +118,8 @@ def test_replay_reads_many_blocks_with_each_request(tier):
     new("restore tier")
     assert new("consume events") == values
     requests = re.search(r'store_requests_total{.*"get".*} (\d+)', new.servers.page(1, "/metrics", tls=False)[1])
-    # The footer, the last block for the restore, two single blocks, and the rest in three parts.
-    assert int(requests[1]) <= 7
+    # The restore reads the footer and the last block. The replay reads the footer, two single blocks, and the rest in three parts.
+    assert int(requests[1]) <= 8
 
 
 def test_consumer_and_log_name_a_damaged_object(tier):

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use duramen_client::{Offset, QueueChange, ReceiveOptions, Settled, Start};
+use duramen_client::{
+    Offset, ProducerOptions, ProducerRecord, QueueChange, ReceiveOptions, Settled, Start,
+};
 use duramen_tests::tiered::objects;
 use futures::future::{join, join_all};
 use tokio::time::timeout;
@@ -192,4 +194,31 @@ fn queue_with_a_cold_backlog_settles_during_an_outage() {
             scene.store.set_down(!done.contains(&first.offset.get()));
         }
     });
+}
+
+#[test]
+fn request_for_many_blocks_fails_halfway() {
+    play_with(
+        1,
+        |it| {
+            let tier = it.tier.as_mut().unwrap();
+            (tier.object_bytes, tier.cache_bytes) = (8 << 20, 16 << 20);
+        },
+        async |scene| {
+            scene
+                .create(1, &[("remote.log.copy.disable", "true"), ("segment.bytes", "8MiB")])
+                .await
+                .unwrap();
+            let producer = scene.client.producer(TOPIC, ProducerOptions::default()).await.unwrap();
+            for offset in 0..1_900 {
+                drop(producer.send(ProducerRecord::new(value(offset))).await.unwrap());
+            }
+            producer.flush().await;
+            scene.set("remote.log.copy.disable", "false").await.unwrap();
+            scene.cool(1_900).await;
+            scene.store.break_next_stream();
+            scene.assert_has(0..1_900).await;
+            assert_eq!(scene.store.counts().faults, 1);
+        },
+    );
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::sleep;
 
-use super::{Page, Store, StoreError};
+use super::{Page, Sink, Store, StoreError};
 use crate::{Boxed, Random, SeededRandom};
 
 /// Small, so that tests need several pages.
@@ -103,6 +103,7 @@ struct State {
     /// Late writes, each with the number of the last request that overtakes it.
     late: Vec<(u64, Change)>,
     is_down: bool,
+    breaks_stream: bool,
     counts: StoreCounts,
 }
 
@@ -150,6 +151,11 @@ impl SimStore {
     /// Queues a fault for the next request of a kind.
     pub fn fail_next(&self, call: StoreCall, fault: StoreFault) {
         self.state().planned.entry(call).or_default().push_back(fault);
+    }
+
+    /// Lets the next [`Store::stream`] fail after half of its bytes.
+    pub fn break_next_stream(&self) {
+        self.state().breaks_stream = true;
     }
 
     /// Starts or ends an outage, during which all new requests fail.
@@ -274,6 +280,25 @@ impl Store for SimStore {
             let bytes = request.await?;
             self.state().counts.bytes_read += bytes.len() as u64;
             Ok(bytes)
+        })
+    }
+
+    fn stream<'a>(
+        &'a self,
+        name: &'a str,
+        range: Range<u64>,
+        sink: Sink<'a>,
+    ) -> Boxed<'a, Result<(), StoreError>> {
+        Box::pin(async move {
+            let bytes = self.get(name, range).await?;
+            let (first, rest) = bytes.split_at(bytes.len() / 2);
+            sink(first);
+            if std::mem::take(&mut self.state().breaks_stream) {
+                self.state().counts.faults += 1;
+                return Err(StoreError::TimedOut);
+            }
+            sink(rest);
+            Ok(())
         })
     }
 
