@@ -25,8 +25,8 @@ pub use self::verify::{VerifiedTier, verify_tier};
 use crate::limits;
 use crate::options::TierOptions;
 
-/// A condition that holds for a whole if it holds for one of its parts.
-pub(crate) type Test<'a, T> = &'a (dyn Fn(&T) -> bool + Sync);
+/// In a search, it must hold for a page, object or block if it holds for any record in it.
+pub(crate) type Predicate<'a, T> = &'a (dyn Fn(&T) -> bool + Sync);
 
 /// The reads of a node. They fail if it has no store.
 #[derive(Clone, Debug)]
@@ -80,7 +80,7 @@ impl Cold {
         &self,
         list: &List,
         from: Offset,
-        test: Test<'_, Item>,
+        test: Predicate<'_, Item>,
     ) -> Result<Option<Item>, TierError> {
         let (mut from, mut page) = (from.max(list.offsets().start), None::<Arc<[Item]>>);
         loop {
@@ -88,7 +88,7 @@ impl Cold {
             let end = items.last().map_or(list.end, |it| it.span.end);
             let found = items.iter().find(|it| it.span.end > from && test(it)).copied();
             match found {
-                Some(item) if item.height == 0 => return Ok(found),
+                Some(item) if !item.is_page() => return Ok(found),
                 Some(item) => {
                     let (Part::Page(items), _) = self.cache()?.get(&item, None).await? else {
                         return Err(TierError::damaged(&item));
@@ -140,11 +140,12 @@ impl Cold {
             self.load_ahead(
                 list,
                 rest.clone(),
-                limits::TIER_AHEAD_BYTES,
+                self.cache()?.ahead_bytes(),
                 limits::TIER_REQUEST_BYTES,
             );
         }
-        // One block shows whether a reader goes on, and may fit where a large request does not.
+        // Always load the next block: reading it marks the reader as sequential, and it may fit when a
+        // large request does not.
         self.load_ahead(list, rest, 1, 1);
         Ok(loaded)
     }
@@ -194,8 +195,8 @@ impl Cold {
     pub(crate) async fn find_entry(
         &self,
         list: &List,
-        (mut from, until): (Offset, Offset),
-        test: Test<'_, Span>,
+        Range { start: mut from, end: until }: Range<Offset>,
+        test: Predicate<'_, Span>,
     ) -> Result<Option<Entry>, TierError> {
         let passes = |span: &Span| span.start < until && test(span);
         let item_passes = |item: &Item| passes(&item.span);

@@ -50,6 +50,8 @@ struct Slot {
     is_ahead: bool,
     /// Whether the part is a page or a footer.
     is_index: bool,
+    /// When a reader last asked for the part. Those ahead of a slow reader outlast those behind it.
+    wanted_at: Instant,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,12 +116,17 @@ impl Cache {
         Ok((part, was_ahead))
     }
 
+    /// How far one reader may load ahead.
+    pub(super) fn ahead_bytes(&self) -> u64 {
+        limits::TIER_AHEAD_BYTES.min(self.bytes_max / 5 * 3)
+    }
+
     /// Starts to load a footer if there is much room. Returns it if it is already there.
     pub(super) fn load_footer_ahead(self: &Arc<Self>, item: &Item) -> Option<Part> {
         self.start(item, &[None], true)?.borrow().clone()?.ok()
     }
 
-    /// Starts one request for consecutive blocks. Returns `false` unless there is much room.
+    /// Starts one request for consecutive blocks. Returns `false` if the cache has no room to load ahead.
     pub(super) fn load_ahead(self: &Arc<Self>, item: &Item, blocks: &[Block]) -> bool {
         self.start(item, &blocks.iter().copied().map(Some).collect::<Vec<_>>(), true).is_some()
     }
@@ -133,6 +140,9 @@ impl Cache {
         is_ahead: bool,
     ) -> Option<Outcome> {
         let mut slots = lock(&self.slots);
+        for part in parts {
+            slots.entry(key_of(item, *part)).and_modify(|it| it.wanted_at = Instant::now());
+        }
         let has = |part: &Option<Block>| slots.contains_key(&key_of(item, *part));
         let absent: Vec<_> =
             parts.iter().copied().skip_while(has).take_while(|it| !has(it)).collect();
@@ -146,7 +156,14 @@ impl Cache {
             let (done, outcome) = watch::channel(None);
             slots.insert(
                 key,
-                Slot { outcome, bytes, stage: Stage::Waiting, is_ahead, is_index: part.is_none() },
+                Slot {
+                    outcome,
+                    bytes,
+                    stage: Stage::Waiting,
+                    is_ahead,
+                    is_index: part.is_none(),
+                    wanted_at: Instant::now(),
+                },
             );
             loads.push(Load { key, bytes, done });
         }
@@ -168,7 +185,8 @@ impl Cache {
         let now = Instant::now();
         let protected: u64 =
             slots.values().filter(|it| it.idle_since(now).is_none()).map(|it| it.bytes).sum();
-        loads < limits::TIER_LOADS_MAX / 2 && protected.saturating_add(bytes) <= self.bytes_max / 4 * 3
+        loads < limits::TIER_LOADS_MAX / 2
+            && protected.saturating_add(bytes) <= self.bytes_max / 4 * 3
     }
 
     /// Runs the request for some blocks, or without blocks for a footer or a page.
@@ -257,7 +275,7 @@ fn shrink<K: Copy + Ord>(slots: &mut BTreeMap<K, Slot>, bytes_max: u64, now: Ins
             let at = it.idle_since(now)?;
             let is_spared =
                 spares_indexes && it.is_index && now < at + limits::TIER_REQUEST_TIMEOUT;
-            (!is_spared).then_some((at, *key))
+            (!is_spared).then_some((at.max(it.wanted_at), *key))
         });
         let oldest = idle.min();
         let Some(slot) = oldest.and_then(|(_, key)| slots.remove(&key)) else { return false };
@@ -271,7 +289,14 @@ mod tests {
     use super::*;
 
     fn slot(stage: Stage) -> Slot {
-        Slot { outcome: watch::channel(None).1, bytes: 1, stage, is_ahead: false, is_index: false }
+        Slot {
+            outcome: watch::channel(None).1,
+            bytes: 1,
+            stage,
+            is_ahead: false,
+            is_index: false,
+            wanted_at: Instant::now(),
+        }
     }
 
     #[test]
@@ -292,5 +317,14 @@ mod tests {
         assert!(shrink(&mut slots, 2, now) && !shrink(&mut slots, 1, now));
         assert!(shrink(&mut slots, 1, now + limits::TIER_UNREAD_KEPT));
         assert_eq!(slots.into_keys().collect::<Vec<_>>(), [0, 1]);
+    }
+
+    #[test]
+    fn block_ahead_of_a_slow_reader_outlasts_the_one_behind_it() {
+        let [loaded, read, now] = [0, 10, 11].map(|it| Instant::now() + Duration::from_secs(it));
+        let ahead = Slot { wanted_at: now, ..slot(Stage::Unread(loaded)) };
+        let mut slots = BTreeMap::from([(0_u8, slot(Stage::Read(read))), (1, ahead)]);
+        assert!(shrink(&mut slots, 1, now));
+        assert_eq!(slots.into_keys().collect::<Vec<_>>(), [1]);
     }
 }

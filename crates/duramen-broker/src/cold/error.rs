@@ -12,7 +12,9 @@ use crate::error::BrokerError;
 pub enum TierError {
     #[error("this node has no object store: start it with --tier URL")]
     NoStore,
-    #[error("only {found} of {nodes} nodes have reached this store: give all the same --tier")]
+    #[error(
+        "only {found} of {nodes} nodes have reached this store: start every node with the same --tier"
+    )]
     NotShared { found: usize, nodes: usize },
     #[error("{key}: {error}")]
     Store { key: String, error: StoreError },

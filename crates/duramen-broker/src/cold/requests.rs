@@ -49,9 +49,7 @@ pub(crate) async fn read(
 fn decode(item: &Item, block: Option<Block>, bytes: &Bytes) -> Result<Part, TierError> {
     let part = match block {
         Some(block) => block.decode(item, bytes).map(|it| Part::Block(it.into())),
-        None if item.height == 0 => {
-            Footer::decode(item, bytes).map(|it| Part::Footer(Arc::new(it)))
-        }
+        None if !item.is_page() => Footer::decode(item, bytes).map(|it| Part::Footer(Arc::new(it))),
         None => decode_page(item, bytes).map(|it| Part::Page(it.into())),
     };
     part.ok_or_else(|| TierError::damaged(item))
@@ -99,7 +97,7 @@ pub(crate) async fn write(
 pub(crate) async fn keys(
     store: &dyn Store,
     prefix: &str,
-    test: super::Test<'_, str>,
+    test: super::Predicate<'_, str>,
 ) -> Result<Vec<String>, TierError> {
     let (mut keys, mut token) = (Vec::new(), None::<String>);
     loop {
@@ -120,7 +118,7 @@ pub(crate) async fn walk(store: &dyn Store, list: &List) -> (Vec<Item>, Vec<Tier
             continue;
         }
         found.push(item);
-        if item.height > 0 {
+        if item.is_page() {
             match read(store, &item, None).await {
                 Ok(Part::Page(items)) => waiting.extend_from_slice(&items),
                 Ok(_) => errors.push(TierError::damaged(&item)),

@@ -32,7 +32,7 @@ pub fn verify_tier<'a>(
         let (mut items, problems) = walk(store, list).await;
         let mut verified =
             VerifiedTier { keys: items.iter().map(Item::key).collect(), bytes: 0, problems };
-        items.retain(|it| it.height == 0);
+        items.retain(|it| !it.is_page());
         for object in items {
             match verify_object(store, &object, is_deep).await {
                 Ok(()) => verified.bytes = verified.bytes.saturating_add(object.bytes),
@@ -57,8 +57,7 @@ async fn verify_object(store: &dyn Store, object: &Item, is_deep: bool) -> Resul
 }
 
 async fn verify_trailer(store: &dyn Store, object: &Item) -> Result<(), TierError> {
-    let expected =
-        [object.index_bytes.to_le_bytes(), object.index_crc.to_le_bytes(), *b"DTIR"].concat();
+    let expected = object.trailer();
     let (key, start) = (object.key(), object.index_range().end);
     let range = start..start.saturating_add(expected.len() as u64);
     let found = in_time(&key, 0, store.get(&key, range)).await?;

@@ -11,16 +11,16 @@ pub const TIER_REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// The pause after a failed request, so that clients cannot flood a store that is in trouble.
 pub const TIER_RETRY: Duration = Duration::from_secs(1);
 
-/// Reads of a node that are under way or wait for memory. Each one needs a connection.
+/// Blocks, footers and pages that are loading or waiting for memory. This also bounds the connections.
 pub const TIER_LOADS_MAX: usize = 256;
 
 /// How far a sequential reader loads ahead: enough for 800 MiB/s at 50 ms a request.
 pub const TIER_AHEAD_BYTES: u64 = 40 << 20;
 
-/// About this much of that distance shares one request, because stores charge for each request.
+/// The approximate size of a request that loads ahead. Stores charge for each request.
 pub const TIER_REQUEST_BYTES: u64 = 8 << 20;
 
-/// Objects in this distance that are loaded, if they are small.
+/// The maximum number of objects that a reader loads ahead.
 pub const TIER_AHEAD_OBJECTS: usize = 32;
 
 /// How long the cache protects a part that its reader has not fetched yet.
@@ -33,4 +33,4 @@ pub const TIER_INTERVAL: Duration = Duration::from_secs(1);
 pub const TIER_JOBS_MAX: usize = 8;
 
 /// The uploads of a node hold the bytes of this many full objects, mostly in mapped segments.
-pub const TIER_UPLOADED_OBJECTS: u64 = 3;
+pub const TIER_OBJECTS_IN_FLIGHT: u64 = 3;

@@ -54,7 +54,7 @@ impl View {
             return Poll::Ready(None);
         }
         let test = |span: &Span| span.last_append >= time;
-        let found = self.queues.log.cold.find_entry(&list, (start, until), &test).now_or_never();
+        let found = self.queues.log.cold.find_entry(&list, start..until, &test).now_or_never();
         match found {
             Some(Ok(entry)) => Poll::Ready(entry.map(|it| it.span.start)),
             Some(Err(_)) | None => Poll::Pending,

@@ -44,7 +44,7 @@ fn nodes_prefix(local: &ServingNode) -> String {
 
 impl Bucket {
     pub(super) fn new(options: TierOptions, cold: Cold) -> Self {
-        let shares = usize::try_from(limits::TIER_UPLOADED_OBJECTS * SHARES).unwrap_or(1);
+        let shares = usize::try_from(limits::TIER_OBJECTS_IN_FLIGHT * SHARES).unwrap_or(1);
         Self {
             options,
             cold,

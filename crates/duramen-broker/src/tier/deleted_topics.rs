@@ -65,7 +65,7 @@ impl Sweeper {
         Ok(())
     }
 
-    /// A marker is older than the confirmation, so an unknown topic is deleted and not new.
+    /// The markers are listed before the metadata is confirmed, so a new topic cannot appear deleted.
     async fn find(
         &mut self,
         bucket: &Bucket,

@@ -16,6 +16,8 @@ use crate::access::serving_node::ServingNode;
 use crate::error::BrokerError;
 use crate::limits;
 
+const AGE_STEP_SECONDS: u64 = 30;
+
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Lane {
     Upload,
@@ -75,12 +77,12 @@ pub(super) async fn run(bucket: &Arc<Bucket>, local: &Arc<ServingNode>, lane: La
     }
 }
 
-/// Takes the fullest partition, unless another one has waited long.
+/// Takes the partition that has waited longest. Within one step of age, takes the fullest.
 fn take_next(waiting: &mut BTreeMap<TopicPartition, (u64, Instant)>) -> Option<TopicPartition> {
     let now = Instant::now();
-    let ranks = waiting
-        .iter()
-        .map(|(id, (bytes, since))| (now.duration_since(*since).as_secs() / 30, *bytes, *id));
+    let ranks = waiting.iter().map(|(id, (bytes, since))| {
+        (now.duration_since(*since).as_secs() / AGE_STEP_SECONDS, *bytes, *id)
+    });
     let (_, _, id) = ranks.max()?;
     waiting.remove(&id).map(|_| id)
 }

@@ -128,6 +128,18 @@ pub fn decode_page(page: &Item, bytes: &[u8]) -> Option<Vec<Item>> {
     (is_lower && Span::join(items.iter().map(|it| it.span))? == page.span).then_some(items)
 }
 
+fn trailer(footer_bytes: u32, footer_crc: u32) -> Bytes {
+    [footer_bytes.to_le_bytes(), footer_crc.to_le_bytes(), *b"DTIR"].concat().into()
+}
+
+impl Item {
+    /// The bytes that follow the footer of an object.
+    #[must_use]
+    pub fn trailer(&self) -> Bytes {
+        trailer(self.index_bytes, self.index_crc)
+    }
+}
+
 impl Footer {
     /// Returns the footer of an object, or `None` if it is damaged.
     #[must_use]
@@ -230,8 +242,8 @@ impl Writer {
         let footer = encode(&Footer { blocks: self.blocks, aborted });
         let (index_bytes, index_crc) =
             (u32::try_from(footer.len()).ok()?, crc32fast::hash(&footer));
-        let trailer = [index_bytes.to_le_bytes(), index_crc.to_le_bytes(), *b"DTIR"].concat();
-        self.parts.extend([footer, Bytes::from(trailer)]);
+
+        self.parts.extend([footer, trailer(index_bytes, index_crc)]);
         Some(NewObject { parts: self.parts, span, bytes, index_bytes, index_crc })
     }
 }

@@ -99,6 +99,12 @@ pub struct Item {
 }
 
 impl Item {
+    /// Whether it lists other items. Otherwise, it is an object with records.
+    #[must_use]
+    pub const fn is_page(&self) -> bool {
+        self.height > 0
+    }
+
     /// The full name in the store.
     #[must_use]
     pub fn key(&self) -> String {
@@ -108,7 +114,7 @@ impl Item {
     /// Where the footer or the page is stored.
     #[must_use]
     pub fn index_range(&self) -> Range<u64> {
-        let start = if self.height == 0 { self.bytes } else { 0 };
+        let start = if !self.is_page() { self.bytes } else { 0 };
         start..start.saturating_add(self.index_bytes.into())
     }
 

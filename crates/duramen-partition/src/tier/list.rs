@@ -127,7 +127,7 @@ impl List {
             .find_map(|run| run.get(..PAGE_ITEMS))
     }
 
-    /// Whether a name is either in this applied list, or was never committed and never will be.
+    /// Whether an object with this name is an orphan if this applied list does not contain it.
     #[must_use]
     pub fn decides(&self, name: &Name) -> bool {
         name.generation == self.generation

@@ -85,7 +85,7 @@ impl Reader {
         let list = self.group().tier().unwrap_or_default();
         let test = |span: &Span| span.max_timestamp >= time;
         while let Some(entry) =
-            in_time(Box::pin(self.cold.find_entry(&list, (from, until), &test))).await?
+            in_time(Box::pin(self.cold.find_entry(&list, from..until, &test))).await?
         {
             let begin = std::mem::replace(&mut from, entry.span.end);
             let search = move || first_record_since(entry.batches, time, begin);

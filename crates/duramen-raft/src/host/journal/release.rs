@@ -71,14 +71,14 @@ impl NodeJournal {
         let tasks = &self.parts.env.tasks;
         let syncs =
             logs.chunks(logs.len().div_ceil(limits::JOURNAL_SYNCS_IN_PARALLEL)).map(|logs| {
-                let (logs, fail_stop, (done, is_synced)) =
-                    (logs.to_vec(), fail_stop.clone(), oneshot::channel());
+                let (logs, fail_stop) = (logs.to_vec(), fail_stop.clone());
+                let (done, outcome) = oneshot::channel();
                 tasks.blocking_detached("log-sync", move || {
                     let failures =
                         logs.into_iter().filter(|log| !sync_log(log, &fail_stop)).count();
                     _ = done.send(failures == 0);
                 });
-                is_synced
+                outcome
             });
         join_all(syncs).await.into_iter().all(|is_synced| is_synced == Ok(true))
     }
