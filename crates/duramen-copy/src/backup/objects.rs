@@ -72,7 +72,8 @@ pub(super) async fn check_adoptable(
     let (list, tier) = (objects.0.encode(), archive.tier.as_deref().unwrap_or_default());
     client.backup().check_objects(&list).await.map_err(|error| match error.code() {
         Some(ErrorCode::InvalidRequest) => CliError::Failed(format!(
-            "this restore needs a new cluster whose nodes run with --tier {tier}: {error}"
+            "the cluster cannot adopt the objects in {tier}: use a new cluster with this --tier, or \
+             restore other topics with --topic ({error})"
         )),
         _ => error.into(),
     })
