@@ -122,7 +122,8 @@ def test_replay_reads_many_blocks_with_each_request(tier):
     assert int(requests[1]) <= 8
 
 
-def test_consumer_and_log_name_a_damaged_object(tier):
+@pytest.mark.parametrize("problem", [" is damaged", ": the object does not exist"])
+def test_consumer_and_log_name_a_damaged_object(tier, problem):
     old, new = tier.start("old", tier.options()), tier.start("new", tier.options())
     old.create("events", options=TIERED)
     for end in (1, 2):
@@ -131,10 +132,12 @@ def test_consumer_and_log_name_a_damaged_object(tier):
     new("restore tier")
     damaged = tier.objects(old.json("topic describe events")["id"])[0]
     damaged.write_bytes(bytes(damaged.stat().st_size))
+    if "exist" in problem:
+        damaged.unlink()
     with open(new.servers.home / "notes", "w") as notes, new.servers.spawn("consume events", stderr=notes) as consumer:
         try:
             for file in ("notes", "1.log"):
-                wait_for(lambda file=file: f"{damaged.name} is damaged" in new.servers.read(file), new.servers.home / file)
+                wait_for(lambda file=file: f"{damaged.name}{problem}" in new.servers.read(file), new.servers.home / file)
         finally:
             consumer.kill()
     assert re.search(r"duramen_store_damaged_reads_total [1-9]", new.servers.page(1, "/metrics", tls=False)[1])
@@ -166,7 +169,7 @@ def test_missing_tier_and_bad_objects_are_reported(tier):
         tier.wait_for(topic, 1)
     assert old.json("verify tier")["sound"]
     plain("restore tier", code=1)
-    assert "--tier" in plain.notes
+    assert "--tier" in plain.notes and "--topic" in plain.notes
 
     missing, short, changed = (tier.objects(old.json(f"topic describe {it}")["id"])[0] for it in "abc")
     short.write_bytes(short.read_bytes()[:-1] + b"?")

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use duramen_env::Tasks;
 use duramen_env::panics::lock;
-use duramen_env::store::Store;
+use duramen_env::store::{Store, StoreError};
 use duramen_raft::tier::{Block, Entry, Item, Name};
 use duramen_types::{ClusterId, TopicPartition};
 use tokio::sync::watch;
@@ -218,7 +218,11 @@ impl Cache {
     }
 
     fn finish(&self, load: &Load, result: Result<Part, TierError>) {
-        if let Err(error @ TierError::Damaged { .. }) = &result {
+        if let Err(
+            error @ (TierError::Damaged { .. }
+            | TierError::Store { error: StoreError::Missing, .. }),
+        ) = &result
+        {
             count_damaged(1);
             tracing::warn!(%error, "could not read from the tier");
         }

@@ -12,7 +12,7 @@ const BYTES: &str = "duramen_store_bytes_total";
 const ERRORS: &str = "duramen_store_errors_total";
 const DAMAGED: &str = "duramen_store_damaged_reads_total";
 
-/// Counts reads that have returned wrong bytes.
+/// Counts reads that have found wrong bytes, or no object.
 pub(crate) fn count_damaged(reads: u64) {
     metrics::counter!(DAMAGED).increment(reads);
 }
