@@ -38,11 +38,13 @@ pub(crate) struct MetaFile {
 }
 
 impl MetaFile {
-    /// Creates the file and makes it and its name durable.
+    /// Creates the file and makes it and its name durable. The log exists from then on, so its `start`
+    /// becomes durable before. Both are written first, which lets their syncs share the directory's.
     pub(crate) fn create(
         disk: &Arc<dyn Disk>,
         dir: &Path,
         identity: LogIdentity,
+        start: &dyn DiskFile,
     ) -> io::Result<Self> {
         let record = MetaRecord {
             identity,
@@ -61,6 +63,8 @@ impl MetaFile {
         file.write_at(&[0; SLOT_BYTES], SLOT_BYTES as u64)?;
         file.write_at(&encode(&record), 0)?;
         file.sync_data()?;
+        start.sync_data()?;
+        disk.sync_dir(dir)?;
         disk.rename(&temporary, &path(dir))?;
         disk.sync_dir(dir)?;
         let (disk, file) = (Arc::clone(disk), PooledFile::default());

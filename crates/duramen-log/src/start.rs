@@ -3,9 +3,10 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use duramen_env::{Disk, OpenMode};
+use duramen_env::{Disk, DiskFile, OpenMode};
 use duramen_types::{LogIndex, Offset, Term, Timestamp};
 
 use crate::boundary::Boundary;
@@ -76,13 +77,24 @@ fn path(dir: &Path) -> PathBuf {
 
 /// Writes a new log start durably to a temporary file. A failure changes nothing.
 pub(crate) fn prepare(disk: &dyn Disk, dir: &Path, start: &StartFile) -> io::Result<()> {
-    let temporary = dir.join(TEMPORARY_NAME);
-    if disk.exists(&temporary)? {
-        disk.remove_file(&temporary)?;
+    write(disk, &dir.join(TEMPORARY_NAME), start)?.sync_data()
+}
+
+/// Writes the start of a log that does not exist yet. The caller syncs the file and its name.
+pub(crate) fn write_first(
+    disk: &dyn Disk,
+    dir: &Path,
+    start: &StartFile,
+) -> io::Result<Arc<dyn DiskFile>> {
+    write(disk, &path(dir), start)
+}
+
+fn write(disk: &dyn Disk, path: &Path, start: &StartFile) -> io::Result<Arc<dyn DiskFile>> {
+    if disk.exists(path)? {
+        disk.remove_file(path)?;
     }
-    let file = disk.open(&temporary, OpenMode::CreateNew)?;
-    file.write_at(&encode(start), 0)?;
-    file.sync_data()
+    let file = disk.open(path, OpenMode::CreateNew)?;
+    file.write_at(&encode(start), 0).map(|()| file)
 }
 
 /// Replaces the current log start with the prepared one, durably.

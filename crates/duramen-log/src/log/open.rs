@@ -61,11 +61,10 @@ impl Log {
             return Err(OpenError::Exists);
         }
         let file = StartFile::new(identity, LogStart::origin());
-        start::prepare(disk.as_ref(), dir, &file)
-            .and_then(|()| start::publish(disk.as_ref(), dir))
+        let start = start::write_first(disk.as_ref(), dir, &file)
             .map_err(OpenError::io("write the log start"))?;
-        let meta =
-            MetaFile::create(disk, dir, identity).map_err(OpenError::io("write the metadata"))?;
+        let meta = MetaFile::create(disk, dir, identity, &*start)
+            .map_err(OpenError::io("write the metadata"))?;
         let recovered = Recovered {
             segments: VecDeque::new(),
             end: Boundary::ORIGIN,
