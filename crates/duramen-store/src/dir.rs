@@ -49,11 +49,14 @@ impl Dir {
             let working = move || {
                 // The thread stays occupied after the deadline.
                 let _permit = permit;
-                if !root.is_dir() {
+                let was_there = root.is_dir();
+                let outcome = work(&root, &name);
+                // Afterwards, so that a directory that disappears meanwhile does not look empty.
+                if !was_there || !root.is_dir() {
                     let text = format!("there is no directory {}", root.display());
                     return Err(StoreError::Other(text));
                 }
-                work(&root, &name).map_err(|error| classify(&root.join(&name), &error))
+                outcome.map_err(|error| classify(&root.join(&name), &error))
             };
             self.tasks.blocking("store-dir", working).await
         })
@@ -115,8 +118,13 @@ impl Store for Dir {
 
 fn write(root: &Path, name: &str, parts: &[Bytes]) -> io::Result<()> {
     let (staging, path) = (root.join(STAGING), root.join(name));
-    for dir in [staging.as_path(), path.parent().unwrap_or(root)] {
-        DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    // One level at a time, so that a missing root is never created.
+    let parents = name.match_indices('/').map(|(end, _)| root.join(name.split_at(end).0));
+    for dir in parents.chain([staging.clone()]) {
+        match DirBuilder::new().mode(0o700).create(dir) {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+            created => created?,
+        }
     }
     let mut file = NamedTempFile::new_in(&staging)?;
     // After a failure, the next upload tries again.
@@ -220,5 +228,24 @@ mod tests {
         write(root.path(), "a", &[]).unwrap();
         assert!(!old.exists() && new.exists());
         assert_eq!(list(root.path(), "", "", 9).unwrap().objects.len(), 1);
+    }
+
+    #[tokio::test]
+    async fn directory_that_disappears_during_a_request_is_an_outage() {
+        let home = tempfile::tempdir().unwrap();
+        let store = Dir::new(home.path().join("mount"), Tasks::inline());
+        let requests: [fn(&Path, &str) -> io::Result<()>; 3] = [
+            |root, name| write(root, name, &[]),
+            |root, name| root.join(name).metadata().map(drop),
+            |root, _| list(root, "", "", 1).map(drop),
+        ];
+        for request in requests {
+            fs::create_dir(&store.root).unwrap();
+            let work = move |root: &Path, name: &str| {
+                fs::remove_dir(root).and_then(|()| request(root, name))
+            };
+            assert!(matches!(store.run("a/b", 0, work).await, Err(StoreError::Other(_))));
+            assert!(!store.root.exists());
+        }
     }
 }
