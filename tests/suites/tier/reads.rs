@@ -209,7 +209,8 @@ fn request_for_many_blocks_fails_halfway() {
                 .create(1, &[("remote.log.copy.disable", "true"), ("segment.bytes", "8MiB")])
                 .await
                 .unwrap();
-            let producer = scene.client.producer(TOPIC, ProducerOptions::default()).await.unwrap();
+            let options = ProducerOptions { batch_bytes: 15_000, ..ProducerOptions::default() };
+            let producer = scene.client.producer(TOPIC, options).await.unwrap();
             for offset in 0..1_900 {
                 drop(producer.send(ProducerRecord::new(value(offset))).await.unwrap());
             }
