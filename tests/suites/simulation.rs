@@ -117,6 +117,12 @@ fn amqp_clients_lose_nothing_under_faults() {
     assert!(trace.contains("ended: Lost"), "no fault has reached a client");
 }
 
+/// With this seed, a sync fails while an earlier one hangs.
+#[test]
+fn node_stops_after_a_failed_sync_without_waiting_for_its_disk() {
+    assert!(simulate(177, &["--amqp", "--trace"]).contains("slow-disk of"));
+}
+
 #[test]
 fn servicebus_sessions_have_one_owner_and_lose_nothing_under_faults() {
     let traces = [1, 2].map(|seed| simulate(seed, &["--servicebus", "--trace"]));

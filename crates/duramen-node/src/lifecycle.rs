@@ -27,7 +27,7 @@ use crate::local_node::{LocalNode, metadata_log};
 use crate::metadata::{MetadataCopy, MetadataWriter};
 use crate::options::NodeOptions;
 use crate::services::Services;
-use crate::{background, files, peer_calls, quarantine};
+use crate::{background, files, limits, peer_calls, quarantine};
 
 /// Creates the services of the layer above, once the node has opened its metadata.
 pub type StartServices<'a> = Box<dyn FnOnce(&Arc<LocalNode>) -> Arc<dyn Services> + Send + 'a>;
@@ -222,7 +222,14 @@ impl Lifecycle {
             };
             self.stop();
             drop(served);
-            local.shutdown().await;
+            if !matches!(outcome, Err(NodeError::Failed(_))) {
+                local.shutdown().await;
+            } else if tokio::time::timeout(limits::CLOSE_AFTER_FAILURE, local.shutdown())
+                .await
+                .is_err()
+            {
+                tracing::warn!("not all replicas were closed: the next start checks their logs");
+            }
             outcome
         })
     }

@@ -256,3 +256,6 @@ pub const REPLACED_IN_PARALLEL: usize = 16;
 /// The pause after a pass over all replicas, for each of them. While clients create one topic after
 /// another, each pass then handles several, and the passes take a fixed share of a core.
 pub const PASS_PAUSE_PER_REPLICA: Duration = Duration::from_micros(10);
+
+/// How long a node that has failed tries to close its replicas. Its disk may never answer again.
+pub(crate) const CLOSE_AFTER_FAILURE: Duration = Duration::from_secs(1);
