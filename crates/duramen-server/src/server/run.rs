@@ -2,7 +2,7 @@
 
 use std::future::Future;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use duramen_broker::{Broker, GroupOptions, NodeOptions, SecurityOptions, StartOptions};
@@ -36,6 +36,9 @@ use super::protocols::Protocol;
 use super::security::Security;
 use super::usage;
 use crate::limits;
+
+/// A node that has ended without closing all its files.
+static UNFINISHED: OnceLock<Arc<Broker>> = OnceLock::new();
 
 /// The buckets of all duration histograms, in seconds, from fast appends to slow elections.
 const SECONDS: [f64; 14] =
@@ -132,7 +135,12 @@ pub(super) async fn run(
     announce(&config);
     let (orders, reporting) = faults.map(|faults| faults.start(&env, Arc::clone(&broker))).unzip();
     let stop = Box::pin(stop_on_request(&broker, signals, (stdin, orders), config.stop_wait));
-    let outcome = end(broker.run(peers), stop).await?;
+    let ran = end(broker.run(peers), stop).await;
+    if !matches!(ran, Ok(Ok(()))) {
+        // Threads may still write, so the data directory stays locked until the process has ended.
+        UNFINISHED.get_or_init(|| Arc::clone(&broker));
+    }
+    let outcome = ran?;
     ending.send_replace(true);
     let deadline = Instant::now() + STOP_TIMEOUT / 2;
     // Open client streams must not block the shutdown forever.
