@@ -135,12 +135,7 @@ pub(super) async fn run(
     announce(&config);
     let (orders, reporting) = faults.map(|faults| faults.start(&env, Arc::clone(&broker))).unzip();
     let stop = Box::pin(stop_on_request(&broker, signals, (stdin, orders), config.stop_wait));
-    let ran = end(broker.run(peers), stop).await;
-    if !matches!(ran, Ok(Ok(()))) {
-        // Threads may still write, so the data directory stays locked until the process has ended.
-        UNFINISHED.get_or_init(|| Arc::clone(&broker));
-    }
-    let outcome = ran?;
+    let outcome = run_node(&broker, peers, stop).await?;
     ending.send_replace(true);
     let deadline = Instant::now() + STOP_TIMEOUT / 2;
     // Open client streams must not block the shutdown forever.
@@ -152,7 +147,21 @@ pub(super) async fn run(
     }
     drop((web, upkeep, reporting, securing, notifying));
     tracing::info!("the node has ended");
-    outcome.map_err(|error| CliError::Failed(full_text(&error)))
+    outcome
+}
+
+/// Returns the outcome of the node, or an error if its shutdown was abandoned.
+async fn run_node(
+    broker: &Arc<Broker>,
+    peers: Arc<dyn Listener>,
+    stop: impl Future<Output = (Signals, Asked)>,
+) -> Result<Result<(), CliError>, CliError> {
+    let ran = end(broker.run(peers), stop).await;
+    if !matches!(ran, Ok(Ok(()))) {
+        // Threads may still write, so the data directory stays locked until the process has ended.
+        UNFINISHED.get_or_init(|| Arc::clone(broker));
+    }
+    Ok(ran?.map_err(|error| CliError::Failed(full_text(&error))))
 }
 
 fn serve_kafka(
