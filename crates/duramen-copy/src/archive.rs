@@ -231,8 +231,12 @@ impl Archive {
         };
         // `object_store` would use the umask, and needs hard links.
         let write = if mode == PutMode::Create { dir::write_new } else { dir::write };
-        let path = root.join(path);
-        let writing = move || write(&path, &bytes).map_err(CliError::file("write", path));
+        let (root, name, path) = (root.clone(), path.to_owned(), root.join(path));
+        let writing = move || {
+            duramen_store::create_parents(&root, &name)
+                .and_then(|()| write(&path, &bytes))
+                .map_err(CliError::file("write", path))
+        };
         Tasks::real().blocking("backup-write", writing).await
     }
 
@@ -356,5 +360,14 @@ mod tests {
         archive.prune(NonZeroUsize::MIN, files).await.unwrap();
         assert!(archive.complete(3, &slow).await.is_err());
         assert_eq!(archive.numbers().await.unwrap(), [2].into());
+    }
+
+    #[tokio::test]
+    async fn directory_that_disappears_is_not_created_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let archive = Archive::create(dir.path().to_str().unwrap()).unwrap();
+        std::fs::remove_dir_all(&dir).unwrap();
+        archive.write("batches/a", Bytes::new()).await.unwrap_err();
+        assert!(!dir.path().exists());
     }
 }

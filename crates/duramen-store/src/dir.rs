@@ -116,16 +116,25 @@ impl Store for Dir {
     }
 }
 
-fn write(root: &Path, name: &str, parts: &[Bytes]) -> io::Result<()> {
-    let (staging, path) = (root.join(STAGING), root.join(name));
-    // One level at a time, so that a missing root is never created.
-    let parents = name.match_indices('/').map(|(end, _)| root.join(name.split_at(end).0));
-    for dir in parents.chain([staging.clone()]) {
-        match DirBuilder::new().mode(0o700).create(dir) {
+/// Creates the private directories in `name`, up to its last slash. It never creates `root`, whose mount
+/// may be missing.
+///
+/// # Errors
+/// The disk's error.
+pub fn create_parents(root: &Path, name: &str) -> io::Result<()> {
+    for (end, _) in name.match_indices('/') {
+        match DirBuilder::new().mode(0o700).create(root.join(name.split_at(end).0)) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
             created => created?,
         }
     }
+    Ok(())
+}
+
+fn write(root: &Path, name: &str, parts: &[Bytes]) -> io::Result<()> {
+    let (staging, path) = (root.join(STAGING), root.join(name));
+    create_parents(root, &format!("{STAGING}/"))?;
+    create_parents(root, name)?;
     let mut file = NamedTempFile::new_in(&staging)?;
     // After a failure, the next upload tries again.
     drop(remove_abandoned(&staging, file.as_file().metadata()?.modified()?));

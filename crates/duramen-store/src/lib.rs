@@ -13,6 +13,7 @@ use duramen_env::Tasks;
 use duramen_env::store::{Store, StoreError};
 use object_store::aws::AmazonS3Builder;
 
+pub use dir::create_parents;
 pub use location::Location;
 
 /// Opens a store without a request, so that a node can start during an outage.

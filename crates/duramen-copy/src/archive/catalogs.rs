@@ -6,8 +6,8 @@ use duramen_command::error::CliError;
 use duramen_report::time;
 use duramen_types::{ClusterId, Timestamp};
 
-use super::Archive;
 use super::format::MANIFESTS;
+use super::{Archive, dir};
 
 /// The archive's folder below the id of its cluster.
 const FOLDER: &str = "catalog";
@@ -34,8 +34,10 @@ impl Archive {
     /// Opens a cluster's catalogs for writing.
     pub(crate) fn create_catalogs(tier: &str, cluster: ClusterId) -> Result<Self, CliError> {
         // The tier's own directory is never created, because its mount may be missing.
-        Self::open(tier)?;
-        Ok(Self { tier: Some(tier.to_owned()), ..Self::create(&location_of(tier, cluster))? })
+        if let Some(base) = Self::open(tier)?.dir {
+            dir::create_within(&base, &format!("{cluster}/{FOLDER}"))?;
+        }
+        Ok(Self { tier: Some(tier.to_owned()), ..Self::open(&location_of(tier, cluster))? })
     }
 
     /// Opens the backups at a location, or else the catalogs of each cluster there.

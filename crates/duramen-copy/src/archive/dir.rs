@@ -14,8 +14,20 @@ use super::format::{BATCHES, LEDGERS, MANIFESTS, SECURITY};
 pub(super) fn create(root: &Path) -> Result<(), CliError> {
     let dir = std::path::absolute(root).map_err(CliError::file("find", root))?.join(MANIFESTS);
     let missing = dir.ancestors().take_while(|dir| !dir.exists()).count();
-    create_private(&dir).map_err(CliError::file("create", &dir))?;
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(&dir)
+        .map_err(CliError::file("create", &dir))?;
     dir.ancestors().skip(1).take(missing).try_for_each(sync)
+}
+
+/// Like [`create`], within a directory that must exist.
+pub(super) fn create_within(base: &Path, folder: &str) -> Result<(), CliError> {
+    let root = base.join(folder);
+    duramen_store::create_parents(base, &format!("{folder}/{MANIFESTS}/"))
+        .map_err(CliError::file("create", &root))?;
+    root.ancestors().take_while(|dir| dir.starts_with(base)).try_for_each(sync)
 }
 
 /// Closes the subdirectories of an archive to other users. Returns `false` if the file system or
@@ -57,7 +69,6 @@ fn rename_if_free(file: NamedTempFile, path: &Path) -> io::Result<()> {
 
 /// Writes and syncs a file beside `path`, with mode 0600 and a name that lists ignore.
 fn stage(path: &Path, bytes: &[u8]) -> io::Result<NamedTempFile> {
-    create_private(parent(path))?;
     let name = path.file_name().unwrap_or_default();
     let mut file = tempfile::Builder::new().prefix(name).suffix("#1").tempfile_in(parent(path))?;
     file.write_all(bytes)?;
@@ -67,10 +78,6 @@ fn stage(path: &Path, bytes: &[u8]) -> io::Result<NamedTempFile> {
 
 pub(super) fn sync(dir: &Path) -> Result<(), CliError> {
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(CliError::file("sync", dir))
-}
-
-fn create_private(dir: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(dir)
 }
 
 fn parent(path: &Path) -> &Path {
