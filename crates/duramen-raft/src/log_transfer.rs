@@ -8,7 +8,6 @@ use std::io;
 use std::sync::Mutex;
 
 use duramen_env::panics::lock;
-use duramen_env::witness::ReplicaEvent;
 use duramen_log::{Frame, Import, LogError, LogStart};
 use duramen_proto::internal as pb;
 use duramen_types::{LogIndex, Offset, Timestamp};
@@ -182,10 +181,12 @@ impl LogInbox {
         let incoming = inbox.as_mut().filter(|it| it.is_sealed && it.import.end_index() == end);
         let incoming = incoming.ok_or_else(|| io::Error::other(LogTransferError::Incomplete))?;
         let tracker = Tracker::decode(&snapshot.state).map_err(io::Error::other)?;
-        replica.report(ReplicaEvent::Truncated { from: end });
-        incoming.import.install(snapshot.state.clone()).map_err(|error| replica.io_error(error))?;
+        replica.move_end(
+            end,
+            || incoming.import.install(snapshot.state.clone()),
+            || Ok(tracker),
+        )?;
         *inbox = None;
-        replica.truncated(tracker);
         replica.log_start_moved();
         Ok(())
     }

@@ -13,6 +13,7 @@ mod compacted;
 mod partition;
 mod snapshots;
 mod trim;
+mod truncate;
 
 use std::io;
 use std::path::PathBuf;
@@ -98,6 +99,10 @@ pub(crate) struct Replica {
 #[derive(Default)]
 struct State {
     tracker: Tracker,
+    /// Whether the tracker may include entries that the log has dropped.
+    is_tracker_stale: bool,
+    /// How often the tracker was replaced.
+    rebuilds: u64,
     /// Checkpoints taken at append and not written yet, because they are not applied; the newest is
     /// the last.
     checkpoints: Vec<Checkpoint>,
@@ -345,14 +350,6 @@ impl Replica {
         self.progress.borrow().applied_end.min(durable_end)
     }
 
-    /// Discards the pending checkpoints of truncated entries and installs the rebuilt tracker.
-    pub(crate) fn truncated(&self, tracker: Tracker) {
-        let end = self.log.end_index();
-        let mut state = self.lock();
-        state.checkpoints.retain(|waiting| waiting.index() < end);
-        state.tracker = tracker;
-    }
-
     /// Writes the checkpoints that are ready to the disk.
     pub(crate) fn save_checkpoints(&self) -> io::Result<()> {
         // The maintenance may still be writing when the replica is closed.
@@ -370,11 +367,12 @@ impl Replica {
         if self.machine.is_some() {
             return Ok(());
         }
-        if let Some(last) = self.log.end_index().prev()
+        let end = self.if_all_applied(|| (self.log.end_index(), self.lock().tracker.clone()));
+        if let Some((end, tracker)) = end
+            && let Some(last) = end.prev()
             && last >= self.log.replay_start().first_index
         {
             let header = self.log.header_at(last).map_err(io::Error::other)?;
-            let tracker = self.lock().tracker.clone();
             self.offer_checkpoint(Checkpoint::at(&header, tracker));
         }
         self.save_checkpoints()

@@ -395,16 +395,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let replica = Arc::clone(&self.replica);
-        let last = last.map(|id| LogIndex::new(id.index));
-        let truncating = move || {
-            let from = last.map_or(LogIndex::ZERO, LogIndex::next);
-            replica.report(ReplicaEvent::Truncated { from });
-            replica.log.truncate_after(last).map_err(|error| replica.io_error(error))?;
-            let tracker = replica.tracker_before(replica.log.end_index())?;
-            replica.truncated(tracker);
-            Ok(())
-        };
-        self.replica.write_when_room("log-truncate", truncating).await
+        let from = last.map_or(LogIndex::ZERO, |id| LogIndex::new(id.index).next());
+        self.replica.write_when_room("log-truncate", move || replica.truncate(from)).await
     }
 
     async fn purge(&mut self, mut id: LogId) -> io::Result<()> {
@@ -439,9 +431,7 @@ fn reset_after(replica: &Replica, id: LogId) -> io::Result<()> {
 pub(crate) fn reset(replica: &Replica, snapshot: &SnapshotFile) -> io::Result<()> {
     let start = snapshot.log_start(replica.machine.is_none());
     let tracker = Tracker::decode(&start.state).map_err(io::Error::other)?;
-    replica.report(ReplicaEvent::Truncated { from: start.first_index });
-    replica.log.reset_to(start).map_err(|error| replica.io_error(error))?;
-    replica.truncated(tracker);
+    replica.move_end(start.first_index, || replica.log.reset_to(start), || Ok(tracker))?;
     replica.log_start_moved();
     Ok(())
 }

@@ -9,6 +9,7 @@ mod compaction;
 mod conformance;
 mod content;
 mod crash_points;
+mod error_points;
 mod failover;
 mod faults;
 mod gate;

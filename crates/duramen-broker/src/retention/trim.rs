@@ -153,13 +153,15 @@ fn local_trim(local: &ServingNode, trim: &Trim) -> Option<TrimTarget> {
         return None;
     }
     let group = &trim.handle.group;
-    let applied_end = group.progress().borrow().applied_end;
-    let limited = group.limit_trim(trim.target(), Hold { bytes: u64::MAX, may_copy: false })?;
-    let known = group.with_ledgers(Ledgers::metadata_index);
+    let read = || {
+        let limited = group.limit_trim(trim.target(), Hold { bytes: u64::MAX, may_copy: false });
+        (limited, group.with_ledgers(Ledgers::metadata_index))
+    };
     // The entries that ended the last open messages of a segment could still be truncated.
-    let is_final = applied_end >= group.log_end() || known == MetadataIndex::ZERO;
+    let without_ledgers = || Some(read()).filter(|(_, known)| *known == MetadataIndex::ZERO);
+    let (limited, known) = group.if_all_applied(read).or_else(without_ledgers)?;
     let has_all_ledgers = queues_of(local, trim.id).iter().all(|it| it.0.get() <= known.get());
-    (is_final && has_all_ledgers).then_some(limited.target)
+    has_all_ledgers.then_some(limited?.target)
 }
 
 /// Returns the new log start that this replica should propose, if it is the leader.

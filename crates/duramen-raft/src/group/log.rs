@@ -34,6 +34,11 @@ impl RaftGroup {
         self.replica.set_log_start_target(target.index);
     }
 
+    /// Returns the result of `read`, unless it may have seen the effects of entries that are not applied.
+    pub fn if_all_applied<T>(&self, read: impl FnOnce() -> T) -> Option<T> {
+        self.replica.if_all_applied(read)
+    }
+
     /// Whether so many bytes are waiting for a sync that nothing more should be proposed. The
     /// followers of a leader can commit entries that the leader itself has not synced.
     #[must_use]
