@@ -87,7 +87,7 @@ impl Witness {
                 if book.cut.is_some_and(|(from, vote)| last >= from && term < vote) {
                     return Ok(());
                 }
-                book.cut = None;
+                book.cut.take_if(|(_, vote)| term >= *vote);
                 book.vouch(last, term);
                 let leads = group.leaders.last_key_value().is_some_and(|(_, id)| *id == replica);
                 if leads && name != METADATA {
@@ -107,7 +107,7 @@ impl Witness {
                 self.openings += 1;
                 self.with_open_partitions.extend((name != METADATA).then_some(node));
                 (book.node, book.opened) = (Some(node), self.openings);
-                book.reset_to = None;
+                (book.reset_to, book.cut) = (None, None);
                 if let Err(lost) = book.compare(start, end, &terms) {
                     return broken(lost);
                 }
@@ -305,9 +305,10 @@ mod tests {
             ReplicaEvent::Voted { term: Term::new(3), candidate: ReplicaId::new(2), elected: true };
         let truncated = ReplicaEvent::Truncated { from: LogIndex::new(6) };
         let story = |end| {
-            let deeds = [vote.clone(), truncated.clone(), acknowledged(9, 2), acknowledged(7, 3)];
+            let syncs = [acknowledged(5, 1), acknowledged(9, 2), acknowledged(7, 3)];
+            let deeds = [vote.clone(), truncated.clone()].into_iter().chain(syncs);
             let opened = opened(end, &[(1, 0), (3, 6)], 3);
-            deeds.into_iter().chain([opened]).map(|event| (1, event))
+            deeds.chain([opened]).map(|event| (1, event))
         };
         assert!(hear(story(8)).is_ok());
         assert!(hear(story(7)).is_err());
