@@ -36,6 +36,11 @@ impl FailStop {
         self.reason.borrow().clone()
     }
 
+    /// Returns the reason as an error, if the signal was triggered.
+    pub(crate) fn check(&self) -> std::io::Result<()> {
+        self.reason().map_or(Ok(()), |reason| Err(std::io::Error::other(reason)))
+    }
+
     /// Waits until the signal is triggered.
     pub async fn failed(&self) -> String {
         let mut reason = self.reason.subscribe();

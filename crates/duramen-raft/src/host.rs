@@ -335,6 +335,12 @@ impl RaftHost {
         &self.syncs
     }
 
+    /// Limits the number of replicas that do their background work at a time.
+    #[cfg(test)]
+    pub(crate) const fn upkeep(&self) -> &Arc<Semaphore> {
+        &self.upkeep
+    }
+
     /// Stops all replicas cleanly.
     pub async fn shutdown(&self) {
         lock(&self.tasks).clear();

@@ -170,7 +170,11 @@ impl RaftStateMachine<TypeConfig> for Machine {
                 command.filter(|frame| frame.header.kind == FrameKind::Internal(entry::COMMAND));
             let outcome = match command {
                 Some(Frame { header, payload }) => {
-                    self.execute(MetadataIndex::new(header.index.get()), payload).await
+                    let outcome =
+                        self.execute(MetadataIndex::new(header.index.get()), payload).await;
+                    // No snapshot may include a command that the state machine could not execute.
+                    self.replica.fail_stop.check()?;
+                    outcome
                 }
                 None => Bytes::new(),
             };
@@ -214,8 +218,10 @@ impl RaftStateMachine<TypeConfig> for Machine {
         self.at = at;
         self.replica.liveness.attention.mark(Mark::Changed);
         self.growth = Growth::default();
+        let tier = self.replica.lock_tracker(|it| it.partition.advance_tier(self.at.end_index()));
         self.replica.progress.send_modify(|progress| {
             progress.applied_end = self.at.end_index();
+            progress.set_stored(progress.local_start_offset, tier);
             progress.leader_term = self.at.leader_term();
         });
         Ok(())

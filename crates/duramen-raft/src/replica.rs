@@ -107,6 +107,8 @@ struct State {
     /// the last.
     checkpoints: Vec<Checkpoint>,
     log_start_target: Option<LogIndex>,
+    /// How much of that target is stored.
+    trimmed_to: LogIndex,
     /// The replay start of a committed plan of compaction.
     replay_target: LogIndex,
     /// The last entry that Raft has purged. The log is trimmed later.
@@ -344,8 +346,16 @@ impl Replica {
         is_ready.then(|| state.checkpoints.remove(0))
     }
 
-    /// Entries from here on are not applied or not durable.
+    /// Checkpoints before this index can be written. None can while a trim is pending, because a
+    /// restart would not apply its entry again.
     fn checkpoint_end(&self) -> LogIndex {
+        let end = self.settled_end();
+        let state = self.lock();
+        if state.log_start_target > Some(state.trimmed_to) { LogIndex::ZERO } else { end }
+    }
+
+    /// Entries from here on are not applied or not durable.
+    pub(crate) fn settled_end(&self) -> LogIndex {
         let durable_end = self.log.durable_index().map_or(LogIndex::ZERO, LogIndex::next);
         self.progress.borrow().applied_end.min(durable_end)
     }
@@ -365,6 +375,8 @@ impl Replica {
     /// not scan the log. Called for a clean shutdown. Writes to the disk.
     pub(crate) fn save_final_checkpoint(&self) -> io::Result<()> {
         if self.machine.is_some() {
+            // Waits for a snapshot that is being written.
+            drop(lock(&self.snapshot_end));
             return Ok(());
         }
         let end = self.if_all_applied(|| (self.log.end_index(), self.lock().tracker.clone()));

@@ -24,3 +24,4 @@ mod replication;
 mod restarts;
 mod segments;
 mod state_machines;
+mod trims;

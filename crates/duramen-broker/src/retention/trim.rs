@@ -192,7 +192,7 @@ fn queues_of(local: &ServingNode, id: TopicPartition) -> Vec<(LedgerId, Arc<Queu
 }
 
 /// Returns the new log start after the segments whose records were all deleted by clients. A record
-/// after these segments was deleted too, so the segments are committed.
+/// after these segments was deleted too, so they are committed on the leader.
 fn deleted_target(segments: &[SegmentInfo], first_offset: Offset) -> Option<TrimTarget> {
     let is_deleted = |segment: &&SegmentInfo| segment.sealed && segment.end_offset < first_offset;
     let (mut bytes, mut target) = (0, None);

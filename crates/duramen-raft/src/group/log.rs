@@ -28,10 +28,15 @@ impl RaftGroup {
         self.replica.append_time() < self.replica.log.last_append_time()
     }
 
-    /// Drops the entries before a target on this replica only. The log is trimmed in the
-    /// background.
+    /// Drops the segments before a target on this replica only, as far as they are applied and
+    /// durable. The log is trimmed in the background.
     pub fn trim_locally(&self, target: TrimTarget) {
-        self.replica.set_log_start_target(target.index);
+        let limit = target.index.min(self.replica.settled_end());
+        let mut ends =
+            self.segments().into_iter().filter(|it| it.sealed).map(|it| it.last_index.next());
+        if let Some(end) = ends.rfind(|end| *end <= limit) {
+            self.replica.set_log_start_target(end);
+        }
     }
 
     /// Returns the result of `read`, unless it may have seen the effects of entries that are not applied.

@@ -127,7 +127,7 @@ fn apply_from(replica: &Replica, mut next: LogIndex) -> io::Result<()> {
             next = frame.header.index.next();
         }
     }
-    replica.fail_stop.reason().map_or(Ok(()), |reason| Err(io::Error::other(reason)))
+    replica.fail_stop.check()
 }
 
 impl OfflineReplica {

@@ -129,6 +129,10 @@ impl Replica {
         state: &StateImage,
     ) -> io::Result<()> {
         let mut end = lock(&self.snapshot_end);
+        if self.is_closing.load(Ordering::Relaxed) {
+            // The replica may already be open again, with a newer snapshot.
+            return Err(io::Error::other("the replica is closed"));
+        }
         if snapshot.end_index() < *end {
             return Ok(());
         }

@@ -73,6 +73,7 @@ impl Replica {
                 moved => moved?,
             }
         }
+        self.lock().trimmed_to = target;
         self.log.remove_garbage().map(drop).map_err(|error| self.io_error(error))
     }
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use duramen_env::CrashMode;
 use duramen_env::panics::lock;
+use duramen_env::{CrashMode, DiskCall, Fault};
 use duramen_proto::internal as pb;
 use duramen_types::{LogIndex, Offset, Timestamp};
 
@@ -333,4 +333,34 @@ fn unreadable_snapshot_is_rejected_and_the_group_continues() {
         cluster.settle(id, &[1, 2, 3]);
         assert!(!cluster.group(follower, id).status().stopped);
     }
+}
+
+#[test]
+fn command_that_stops_the_node_does_not_count_as_applied() {
+    let mut cluster = Cluster::new(95, 3);
+    cluster.form(GROUP, &[1, 2, 3]);
+    cluster.settle(GROUP, &[1, 2, 3]);
+    let node = cluster.followers(GROUP)[0];
+    let group = cluster.group(node, GROUP);
+    let (before, applied_end) = (group.log_end(), || group.progress().borrow().applied_end);
+    group.replica.fail_stop.fail("the next command is unknown".to_owned());
+    write(&mut cluster, 1);
+    cluster.until("the command has arrived", |_| group.status().stopped || applied_end() > before);
+    assert_eq!(applied_end(), before);
+}
+
+#[test]
+fn snapshot_that_waits_for_room_is_not_written_after_the_close() {
+    let mut cluster = Cluster::new(96, 1);
+    cluster.form(GROUP, &[1]);
+    write(&mut cluster, 5);
+    let full = Fault::new(DiskCall::Write).error(std::io::ErrorKind::StorageFull);
+    cluster.node(1).disk.inject(full.path_contains("snapshot"));
+    let group = cluster.group(1, GROUP);
+    cluster.call(1, |_| async move { group.trigger_snapshot().await.unwrap() });
+    cluster.until("the snapshot waits", |cluster| cluster.node(1).disk.faults_hit() > 0);
+    cluster.call(1, |host| async move { host.close_group(GROUP).await });
+    let before = cluster.node(1).disk.mutations();
+    cluster.pass(3 * limits::NO_ROOM_WAIT);
+    assert_eq!(cluster.node(1).disk.mutations(), before);
 }
