@@ -15,6 +15,8 @@ pub(crate) struct Trim {
     pub(crate) handle: Arc<OpenReplica>,
     pub(crate) config: TopicConfig,
     pub(crate) tier: Option<TierConfig>,
+    /// The term in which this replica planned the trim as the leader.
+    pub(crate) term: Option<Term>,
     /// The end of the tier on which the bound relies.
     pub(crate) uploaded_end: Offset,
     /// The first index that retention keeps. Queues may need earlier ones.

@@ -121,8 +121,7 @@ impl Queues {
             group: Arc::clone(&handle.group),
             id,
             topic: found.topic.name.clone(),
-            next_start: ReplicaQueues::of(&handle).next_start.clone(),
-            next_local_start: ReplicaQueues::of(&handle).next_local_start.clone(),
+            next_starts: ReplicaQueues::of(&handle).next_starts(term),
             block: Mutex::default(),
             started: Instant::now(),
             workers: Mutex::default(),
@@ -226,9 +225,9 @@ impl Actor {
         let next_start = next_start.map_err(unreadable)?.unwrap_or_default();
         let tier = self.view.group.progress().borrow().tier();
         if tier.start < next_start && next_start <= tier.end {
-            self.view.next_local_start.raise(next_start);
+            self.view.next_starts.local.raise(next_start);
         } else {
-            self.view.next_start.raise(next_start);
+            self.view.next_starts.log.raise(next_start);
         }
         let cache_bytes = Arc::clone(&self.view.queues.shared.cache_bytes);
         Ok(Box::new(Dispatcher::new(ledgers, self.parsed.definitions.clone(), cache_bytes)))

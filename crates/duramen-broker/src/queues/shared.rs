@@ -55,15 +55,31 @@ impl NodeQueues {
 #[derive(Debug, Default)]
 pub(crate) struct ReplicaQueues {
     pub(super) actor: Mutex<Option<ActorHandle>>,
-    pub(crate) next_start: NextStart,
-    /// Like `next_start`, for a trim whose records stay in the tier.
-    pub(crate) next_local_start: NextStart,
+    next_starts: Mutex<(Term, NextStarts)>,
 }
 
 impl ReplicaQueues {
     pub(crate) fn of(replica: &OpenReplica) -> &Self {
         replica.attached().expect("every replica is opened with the state of its queues")
     }
+
+    /// Returns the trims in progress of a term. Those of earlier terms may rest on ledgers that were
+    /// outdated, or have been truncated since.
+    pub(crate) fn next_starts(&self, term: Term) -> NextStarts {
+        let mut latest = lock(&self.next_starts);
+        if term > latest.0 {
+            *latest = (term, NextStarts::default());
+        }
+        if term == latest.0 { latest.1.clone() } else { NextStarts::default() }
+    }
+}
+
+/// The trims in progress. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct NextStarts {
+    pub(crate) log: NextStart,
+    /// For a trim whose records stay in the tier.
+    pub(crate) local: NextStart,
 }
 
 /// The first offset that remains after the trim in progress. Queues examine nothing before it.

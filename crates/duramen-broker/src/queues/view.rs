@@ -23,7 +23,7 @@ use duramen_types::{
 use tokio::time::Instant;
 
 use super::Queues;
-use super::shared::NextStart;
+use super::shared::NextStarts;
 use crate::access::authorize::{Caller, Operation, Resource};
 use crate::access::serving_node::ServingNode;
 use crate::cold::Loaded;
@@ -38,8 +38,7 @@ pub(super) struct View {
     pub(super) group: Arc<RaftGroup>,
     pub(super) id: TopicPartition,
     pub(super) topic: String,
-    pub(super) next_start: NextStart,
-    pub(super) next_local_start: NextStart,
+    pub(super) next_starts: NextStarts,
     /// The block of the tier that the current round reads.
     pub(super) block: Mutex<Option<Loaded>>,
     /// Makes the partition reject producers.
@@ -137,7 +136,7 @@ impl Partition for View {
     }
 
     fn offsets(&self) -> Range<Offset> {
-        let next_start = self.next_start.get();
+        let next_start = self.next_starts.log.get();
         let progress = *self.group.progress().borrow();
         let start = progress.log_start_offset.max(next_start);
         start..progress.last_stable_offset.max(start.min(progress.high_watermark))
@@ -160,7 +159,7 @@ impl Partition for View {
     fn cold_end(&self) -> Offset {
         let now = *self.group.progress().borrow();
         let local_start = now.is_cold(now.log_start_offset).then_some(now.local_start_offset);
-        self.next_local_start.get().max(local_start.unwrap_or_default())
+        self.next_starts.local.get().max(local_start.unwrap_or_default())
     }
 
     fn is_loaded(&self, offset: Offset) -> bool {

@@ -130,7 +130,8 @@ fn plan(local: &ServingNode, id: TopicPartition, handle: Arc<OpenReplica>) -> Op
         tracing::debug!(partition = %id, %error, "could not roll a segment for retention");
         return None;
     }
-    if group.serving_term().is_none() && local.host.disk_room() != DiskRoom::Exhausted {
+    let term = group.serving_term();
+    if term.is_none() && local.host.disk_room() != DiskRoom::Exhausted {
         return None;
     }
     let deleted = deleted_target(&group.segments(), first_offset);
@@ -142,7 +143,7 @@ fn plan(local: &ServingNode, id: TopicPartition, handle: Arc<OpenReplica>) -> Op
         bound = tiered::bound(group, bound, target.map(|it| it.index), first_offset, uploaded_end);
     }
     let bound = bound.or(group.is_ahead_of_time().then_some(LogIndex::ZERO))?;
-    let trim = Trim { id, handle, config, tier, uploaded_end, bound };
+    let trim = Trim { id, handle, config, tier, term, uploaded_end, bound };
     (local_trim(local, &trim).is_some() || replicated_trim(local, &trim).is_some()).then_some(trim)
 }
 
@@ -164,10 +165,10 @@ fn local_trim(local: &ServingNode, trim: &Trim) -> Option<TrimTarget> {
     has_all_ledgers.then_some(limited?.target)
 }
 
-/// Returns the new log start that this replica should propose, if it is the leader.
+/// Returns the new log start that this replica should propose, if it has led since the plan.
 fn replicated_trim(local: &ServingNode, trim: &Trim) -> Option<(QueueTrim, Term)> {
     let group = &trim.handle.group;
-    let term = group.serving_term()?;
+    let term = trim.term.filter(|term| group.serving_term() == Some(*term))?;
     if group.is_ahead_of_time() {
         // This deletes nothing. The entry has a correct append time, so retention by time resumes.
         return Some((QueueTrim::default(), term));
@@ -231,7 +232,7 @@ async fn execute(
     let Some((QueueTrim { target, carry }, term)) = replicated_trim(local, trim) else {
         return Ok(());
     };
-    prepare_queues(queues, local, trim, carry).await?;
+    prepare_queues(queues, local, trim, carry, term).await?;
     // The copies may have taken long. If the retention was raised meanwhile, the records stay.
     if trim.has_lost_uploads() || !trim.is_allowed(&local.metadata().state()) {
         return Ok(());
@@ -252,14 +253,16 @@ async fn prepare_queues(
     local: &Arc<ServingNode>,
     trim: &Confirmed<Trim>,
     carry: Carry,
+    term: Term,
 ) -> Result<(), TrimError> {
     let group = &trim.handle.group;
+    let next_starts = ReplicaQueues::of(&trim.handle).next_starts(term);
     if trim.tier.is_some() && carry.start_offset <= group.uploaded_end() {
         // From now on, the queues copy the earlier records that they open.
-        ReplicaQueues::of(&trim.handle).next_local_start.raise(carry.start_offset);
+        next_starts.local.raise(carry.start_offset);
     } else {
         // A queue that is created from now on begins after the new start.
-        ReplicaQueues::of(&trim.handle).next_start.raise(carry.start_offset);
+        next_starts.log.raise(carry.start_offset);
     }
     let known = group.with_ledgers(Ledgers::metadata_index);
     local.metadata().wait_for(known).await.map_err(TrimError::CatchUp)?;
@@ -268,6 +271,9 @@ async fn prepare_queues(
         let failed = |source| TrimError::Carry { queue: queue.name.clone(), source };
         let mut next = Some(carry.from);
         while let Some(from) = next {
+            if group.serving_term() != Some(term) {
+                return Err(failed(BrokerError::NoLeader));
+            }
             if had_room && !may_copy(local, group) {
                 return Err(failed(BrokerError::DiskFull));
             }

@@ -297,6 +297,31 @@ fn crashed_leader_keeps_messages_after_their_time_to_live_was_raised() {
     });
 }
 
+/// The cut-off leader does not have the ledger that holds the old segments.
+#[test]
+fn trim_that_a_deposed_leader_began_skips_no_messages_in_its_next_term() {
+    play(3, async |scene| {
+        let (admin, leader) = (scene.client.admin(), scene.leader());
+        let spare = (1..=NODES).find(|node| !scene.replicas.contains(node)).unwrap();
+        if spare != scene.controller {
+            move_replica(&scene.client, scene.controller, spare).await;
+        }
+        let followers = || (1..=NODES).filter(|node| ![leader, scene.controller].contains(node));
+        scene.fill(1).await;
+        followers().for_each(|node| turmoil::hold(name(leader), name(node)));
+        let queue = scene.client.queue("jobs");
+        queue.create(QueueChange::default().topic(TOPIC).set("start", "earliest")).await.unwrap();
+        scene.alter(SIZE.deleting).await;
+        sleep(TICKS).await;
+        followers().for_each(|node| turmoil::release(name(leader), name(node)));
+        sleep(TICKS).await;
+        admin.move_leader(TOPIC, PARTITION, NodeId::new(leader)).await.unwrap();
+        let received = timeout(TICKS, queue.receive(ReceiveOptions::default())).await;
+        let first = received.unwrap().unwrap().first().map(|it| it.record.offset.get());
+        assert_eq!(first, Some(0));
+    });
+}
+
 #[test]
 fn metadata_is_not_read_while_no_deletion_is_due() {
     play(3, async |scene| {
