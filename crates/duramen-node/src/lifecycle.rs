@@ -222,15 +222,7 @@ impl Lifecycle {
             };
             self.stop();
             drop(served);
-            if !matches!(outcome, Err(NodeError::Failed(_))) {
-                local.shutdown().await;
-            } else if tokio::time::timeout(limits::CLOSE_AFTER_FAILURE, local.shutdown())
-                .await
-                .is_err()
-            {
-                tracing::warn!("not all replicas were closed: the next start checks their logs");
-            }
-            outcome
+            close(local.shutdown(), outcome, &self.fail_stop).await
         })
     }
 
@@ -313,8 +305,10 @@ impl Lifecycle {
         let metadata_group = match host.open_group(spec).await {
             Ok(group) => group,
             Err(error) => {
+                // A command of a later version stops the replay, and its reason says what to do.
+                let reason = self.fail_stop.reason();
                 host.shutdown().await;
-                return Err(NodeError::Metadata(error));
+                return Err(reason.map_or(NodeError::Metadata(error), NodeError::Failed));
             }
         };
         if let Phase::Forming { first: true, founders, .. } = identity.phase() {
@@ -343,4 +337,50 @@ impl Lifecycle {
 fn founders_by_replica(founders: &[Founder]) -> std::collections::BTreeMap<ReplicaId, NodeId> {
     let known = founders.iter().filter(|founder| founder.node != 0);
     known.map(|founder| (ReplicaId::new(founder.incarnation), NodeId::new(founder.node))).collect()
+}
+
+/// Waits until the replicas are closed, but not long after a failure, because the disk may hang.
+async fn close(
+    closing: impl Future<Output = ()>,
+    outcome: Result<(), NodeError>,
+    fail_stop: &FailStop,
+) -> Result<(), NodeError> {
+    let has_failed = matches!(outcome, Err(NodeError::Failed(_)));
+    let overdue = async {
+        if !has_failed {
+            fail_stop.failed().await;
+        }
+        tokio::time::sleep(limits::CLOSE_AFTER_FAILURE).await;
+    };
+    tokio::select! {
+        biased;
+        () = closing => {}
+        () = overdue => tracing::warn!("not all replicas were closed: the next start checks their logs"),
+    }
+    outcome.and(fail_stop.reason().map_or(Ok(()), |reason| Err(NodeError::Failed(reason))))
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::{Instant, sleep, timeout};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn failure_before_or_during_the_close_limits_the_wait() {
+        let limit = limits::CLOSE_AFTER_FAILURE;
+        for (outcome, wait) in
+            [(Err(NodeError::Failed("early".into())), limit), (Ok(()), 4 * limit)]
+        {
+            let (fail_stop, started) = (FailStop::new(), Instant::now());
+            let hanging = async {
+                sleep(3 * limit).await;
+                fail_stop.fail("late".into());
+                std::future::pending::<()>().await;
+            };
+            let ended = timeout(10 * limit, close(hanging, outcome, &fail_stop)).await;
+            assert!(matches!(ended, Ok(Err(NodeError::Failed(_)))), "{ended:?}");
+            assert_eq!(started.elapsed(), wait);
+        }
+    }
 }

@@ -37,8 +37,9 @@ use super::security::Security;
 use super::usage;
 use crate::limits;
 
-/// A node that has ended without closing all its files.
-static UNFINISHED: OnceLock<Arc<Broker>> = OnceLock::new();
+/// The node after its end. Threads may still write, so its data directory stays locked until the
+/// process has ended.
+static ENDED: OnceLock<Arc<Broker>> = OnceLock::new();
 
 /// The buckets of all duration histograms, in seconds, from fast appends to slow elections.
 const SECONDS: [f64; 14] =
@@ -157,10 +158,7 @@ async fn run_node(
     stop: impl Future<Output = (Signals, Asked)>,
 ) -> Result<Result<(), CliError>, CliError> {
     let ran = end(broker.run(peers), stop).await;
-    if !matches!(ran, Ok(Ok(()))) {
-        // Threads may still write, so the data directory stays locked until the process has ended.
-        UNFINISHED.get_or_init(|| Arc::clone(broker));
-    }
+    ENDED.get_or_init(|| Arc::clone(broker));
     Ok(ran?.map_err(|error| CliError::Failed(full_text(&error))))
 }
 
