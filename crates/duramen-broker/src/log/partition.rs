@@ -4,6 +4,7 @@
 mod actor;
 mod gathering;
 mod overlay;
+mod pace;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -14,8 +15,9 @@ use duramen_env::{Env, TaskHandle, Tasks};
 use duramen_node::OpenReplica;
 use duramen_raft::{BatchId, BatchSummary, RaftGroup};
 use duramen_types::Timestamp;
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 
+use self::pace::Pace;
 use super::traffic::TrafficCounters;
 use crate::error::BrokerError;
 use crate::forward::values::Produced;
@@ -40,17 +42,10 @@ pub(crate) struct ProduceItem {
 }
 
 /// The pending writes of all partitions of a node.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct NodeWrites {
     bytes: Arc<AtomicUsize>,
-    /// An entry in flight holds a permit if it could get one.
-    entries: Arc<Semaphore>,
-}
-
-impl Default for NodeWrites {
-    fn default() -> Self {
-        Self { bytes: Arc::default(), entries: Arc::new(Semaphore::new(limits::BUSY_NODE_ENTRIES)) }
-    }
+    pace: Arc<Pace>,
 }
 
 /// Bytes that are waiting or in flight in one partition, and in all partitions of the node.
@@ -109,7 +104,7 @@ pub(crate) struct WriteQueue {
     actor: OnceLock<(mpsc::Sender<ProduceItem>, TaskHandle<()>)>,
     tasks: Tasks,
     bytes: Arc<QueuedBytes>,
-    node_entries: Arc<Semaphore>,
+    pace: Arc<Pace>,
     pub(crate) traffic: TrafficCounters,
     /// Whether a queue that reads the partition rejects producers.
     pub(crate) is_queue_full: Arc<AtomicBool>,
@@ -132,7 +127,7 @@ impl WriteQueue {
             actor: OnceLock::new(),
             tasks: env.tasks.clone(),
             bytes: Arc::new(QueuedBytes { partition, node }),
-            node_entries: Arc::clone(&writes.entries),
+            pace: Arc::clone(&writes.pace),
             traffic: TrafficCounters::default(),
         }
     }
@@ -145,7 +140,7 @@ impl WriteQueue {
     fn start_actor(&self) -> (mpsc::Sender<ProduceItem>, TaskHandle<()>) {
         let (queue, items) = mpsc::channel(limits::PARTITION_REQUESTS_MAX);
         let (group, bytes) = (Arc::clone(&self.group), Arc::clone(&self.bytes));
-        let actor = actor::Actor::new(group, items, bytes, Arc::clone(&self.node_entries));
+        let actor = actor::Actor::new(group, items, bytes, Arc::clone(&self.pace));
         (queue, self.tasks.critical("partition", actor.run()))
     }
 

@@ -16,11 +16,12 @@ use duramen_raft::{
 use duramen_types::{Offset, Term, Timestamp};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use tokio::time::Instant;
 
 use super::gathering::{self, Gathering};
 use super::overlay::{Overlay, Verdict};
+use super::pace::{Pace, holding};
 use super::{ProduceItem, QueuedBytes};
 use crate::error::BrokerError;
 use crate::forward::values::Produced;
@@ -41,8 +42,8 @@ pub(super) struct Actor {
     group: Arc<RaftGroup>,
     items: mpsc::Receiver<ProduceItem>,
     bytes: Arc<QueuedBytes>,
-    /// Has no permits while the node is busy.
-    node_entries: Arc<Semaphore>,
+
+    pace: Arc<Pace>,
     overlay: Overlay,
     term: Term,
     /// Until this time, entries are proposed without a check of the leader's lease.
@@ -60,13 +61,13 @@ impl Actor {
         group: Arc<RaftGroup>,
         items: mpsc::Receiver<ProduceItem>,
         bytes: Arc<QueuedBytes>,
-        node_entries: Arc<Semaphore>,
+        pace: Arc<Pace>,
     ) -> Self {
         Self {
             group,
             items,
             bytes,
-            node_entries,
+            pace,
             overlay: Overlay::default(),
             term: Term::ZERO,
             lease_until: Instant::now(),
@@ -80,9 +81,18 @@ impl Actor {
     pub(super) async fn run(mut self) {
         loop {
             let is_disk_behind = self.group.is_disk_behind();
-            let is_node_busy = self.node_entries.available_permits() == 0;
+            let is_node_busy = self.pace.is_busy();
             if !is_disk_behind && self.gathered.is_due(self.in_flight.len(), is_node_busy) {
-                self.propose_gathered().await;
+                if is_node_busy && self.gathered.is_small() {
+                    self.pace.wait_for_turn().await;
+                    if let Ok(item) = self.items.try_recv() {
+                        self.gather(item);
+                    }
+                }
+                // A new term drops what was gathered.
+                if !self.gathered.is_empty() {
+                    self.propose_gathered().await;
+                }
                 continue;
             }
             let room = self.gathered.has_room();
@@ -218,7 +228,7 @@ impl Actor {
         self.next_number += 1;
         match self.group.propose(proposal, term).await {
             Ok(proposed) => {
-                let permit = Arc::clone(&self.node_entries).try_acquire_owned().ok();
+                let permit = self.pace.count_entry();
                 self.in_flight.push(Box::pin(await_commit(number, term, items, proposed, permit)));
             }
             Err(error) => {
@@ -300,17 +310,6 @@ async fn await_commit(
     CompletedEntry { number, term, items, outcome: holding(permit, proposed.outcome()).await }
 }
 
-/// Holds a permit while an entry is in flight, but not for one that is stuck without a majority.
-async fn holding<T>(permit: Option<OwnedSemaphorePermit>, entry: impl Future<Output = T>) -> T {
-    let mut entry = std::pin::pin!(entry);
-    if let Some(_permit) = permit
-        && let Ok(outcome) = tokio::time::timeout(limits::BUSY_ENTRY_TIME, &mut entry).await
-    {
-        return outcome;
-    }
-    entry.await
-}
-
 struct Place {
     base_offset: Offset,
     records: u32,
@@ -346,18 +345,6 @@ mod tests {
             progress.leader_term = Term::new(leader_term);
         });
         decided.await
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn stuck_entry_does_not_keep_the_node_busy() {
-        let entries = Arc::new(Semaphore::new(1));
-        let permit = Arc::clone(&entries).try_acquire_owned().ok();
-        let stuck = async {
-            let before = entries.available_permits();
-            tokio::time::sleep(limits::BUSY_ENTRY_TIME * 2).await;
-            (before, entries.available_permits())
-        };
-        assert_eq!(holding(permit, stuck).await, (0, 1));
     }
 
     #[tokio::test]

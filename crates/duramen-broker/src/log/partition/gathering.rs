@@ -21,10 +21,14 @@ impl Gathering {
         self.items.is_empty()
     }
 
+    /// Whether the entry gains by waiting for more requests.
+    pub(super) const fn is_small(&self) -> bool {
+        self.has_room() && self.bytes < limits::SMALL_ENTRY_BYTES
+    }
+
     /// Whether the entry should be proposed while its partition has this many in flight.
     pub(super) const fn is_due(&self, in_flight: usize, is_node_busy: bool) -> bool {
-        let is_small = self.has_room() && self.bytes < limits::SMALL_ENTRY_BYTES;
-        let most = if is_small && is_node_busy { 1 } else { limits::ENTRIES_IN_FLIGHT };
+        let most = if self.is_small() && is_node_busy { 1 } else { limits::ENTRIES_IN_FLIGHT };
         !self.is_empty() && in_flight < most
     }
 
