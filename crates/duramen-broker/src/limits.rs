@@ -69,7 +69,8 @@ pub const BUSY_NODE_ENTRIES: usize = 16;
 /// An entry counts for that no longer than this. Later, it probably waits for a lost node.
 pub const BUSY_ENTRY_TIME: Duration = Duration::from_millis(500);
 
-/// Small entries that a busy node proposes before it runs its other tasks again.
+/// Small entries that a busy node proposes before it runs its other tasks again. It also counts as
+/// busy while all these turns are taken. Values from 4 to 32 perform alike.
 pub const BUSY_NODE_TURNS: usize = 16;
 
 /// An entry of this size is not small: its bytes cost about as much as the entry itself.

@@ -430,6 +430,7 @@ impl RaftGroup {
         self.replica.liveness.end();
         let replica = Arc::clone(&self.replica);
         let closing = move || {
+            replica.wait_for_snapshot();
             let saved = replica.save_final_checkpoint();
             // The log is closed even if the checkpoint has failed.
             replica.close_log().and(saved)

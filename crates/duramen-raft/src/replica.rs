@@ -67,7 +67,7 @@ pub(crate) struct Replica {
     pub(crate) wake: Notify,
     /// Whether the log must release memory that it only uses for speed.
     pub(crate) is_to_shed: AtomicBool,
-    /// Set when the replica closes. `write_when_room` then stops retrying.
+    /// Set when the replica closes. `write_when_room` then stops retrying, and no snapshot is stored.
     pub(crate) is_closing: AtomicBool,
     /// Whether this replica has sent a client to a follower since it was opened.
     pub(crate) has_follower_reads: AtomicBool,
@@ -107,7 +107,7 @@ struct State {
     /// the last.
     checkpoints: Vec<Checkpoint>,
     log_start_target: Option<LogIndex>,
-    /// How much of that target is stored.
+    /// The log start that a restart would reach. A trim is pending while the target is later.
     trimmed_to: LogIndex,
     /// The replay start of a committed plan of compaction.
     replay_target: LogIndex,
@@ -349,13 +349,13 @@ impl Replica {
     /// Checkpoints before this index can be written. None can while a trim is pending, because a
     /// restart would not apply its entry again.
     fn checkpoint_end(&self) -> LogIndex {
-        let end = self.settled_end();
+        let end = self.durably_applied_end();
         let state = self.lock();
         if state.log_start_target > Some(state.trimmed_to) { LogIndex::ZERO } else { end }
     }
 
     /// Entries from here on are not applied or not durable.
-    pub(crate) fn settled_end(&self) -> LogIndex {
+    pub(crate) fn durably_applied_end(&self) -> LogIndex {
         let durable_end = self.log.durable_index().map_or(LogIndex::ZERO, LogIndex::next);
         self.progress.borrow().applied_end.min(durable_end)
     }
@@ -375,8 +375,6 @@ impl Replica {
     /// not scan the log. Called for a clean shutdown. Writes to the disk.
     pub(crate) fn save_final_checkpoint(&self) -> io::Result<()> {
         if self.machine.is_some() {
-            // Waits for a snapshot that is being written.
-            drop(lock(&self.snapshot_end));
             return Ok(());
         }
         let end = self.if_all_applied(|| (self.log.end_index(), self.lock().tracker.clone()));

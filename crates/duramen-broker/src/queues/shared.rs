@@ -63,14 +63,15 @@ impl ReplicaQueues {
         replica.attached().expect("every replica is opened with the state of its queues")
     }
 
-    /// Returns the trims in progress of a term. Those of earlier terms may rest on ledgers that were
-    /// outdated, or have been truncated since.
+    /// Returns the trims in progress in a term. A later term discards them, because their ledgers may
+    /// have been stale or truncated. An earlier term gets an empty value that is not shared.
     pub(crate) fn next_starts(&self, term: Term) -> NextStarts {
-        let mut latest = lock(&self.next_starts);
-        if term > latest.0 {
-            *latest = (term, NextStarts::default());
+        let (latest, starts) = &mut *lock(&self.next_starts);
+        if term > *latest {
+            *latest = term;
+            *starts = NextStarts::default();
         }
-        if term == latest.0 { latest.1.clone() } else { NextStarts::default() }
+        if term == *latest { starts.clone() } else { NextStarts::default() }
     }
 }
 

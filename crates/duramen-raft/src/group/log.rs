@@ -31,7 +31,7 @@ impl RaftGroup {
     /// Drops the segments before a target on this replica only, as far as they are applied and
     /// durable. The log is trimmed in the background.
     pub fn trim_locally(&self, target: TrimTarget) {
-        let limit = target.index.min(self.replica.settled_end());
+        let limit = target.index.min(self.replica.durably_applied_end());
         let mut ends =
             self.segments().into_iter().filter(|it| it.sealed).map(|it| it.last_index.next());
         if let Some(end) = ends.rfind(|end| *end <= limit) {

@@ -121,8 +121,13 @@ impl Replica {
         Err(lost("the snapshot belongs to another history than the log"))
     }
 
+    /// Blocks while a snapshot is being written.
+    pub(crate) fn wait_for_snapshot(&self) {
+        drop(lock(&self.snapshot_end));
+    }
+
     /// Stores a snapshot unless there is a later one, which may have been installed while this one
-    /// was built. Writes to disk.
+    /// was built. Fails once the replica is closing. Writes to disk.
     pub(crate) fn save_snapshot(
         &self,
         snapshot: &SnapshotFile,

@@ -1,4 +1,5 @@
-//! Drops the end of a replica's log. The tracker follows a moment later, or never if the disk fails.
+//! Moves the end of a replica's log, for a truncation or a snapshot. The tracker follows a moment
+//! later, or never if the disk fails.
 
 use std::io;
 
@@ -30,10 +31,12 @@ impl Replica {
             self.lock().is_tracker_stale = was_stale || !matches!(error, LogError::Full);
             return Err(self.io_error(error));
         }
-        let (tracker, end) = (rebuild()?, self.log.end_index());
+        let tracker = rebuild()?;
+        let end = self.log.end_index();
         let mut state = self.lock();
         state.checkpoints.retain(|waiting| waiting.index() < end);
-        (state.tracker, state.is_tracker_stale) = (tracker, false);
+        state.tracker = tracker;
+        state.is_tracker_stale = false;
         state.rebuilds += 1;
         Ok(())
     }

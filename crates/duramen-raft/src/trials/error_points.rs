@@ -21,14 +21,15 @@ const CALLS: [DiskCall; 9] = [
 /// Cuts off the leader, lets it fall behind, and fails one disk call while it catches up.
 fn sweep(fall_behind: impl Fn(&mut Cluster, u64)) {
     let points = CALLS.map(|call| {
-        let is_beyond = |calls: &u64| !is_hit(&Fault::new(call).after(*calls), &fall_behind);
+        let is_beyond =
+            |calls: &u64| !check_recovery(&Fault::new(call).after(*calls), &fall_behind);
         (0..100).find(is_beyond).expect("the operation must end")
     });
     assert!(points.iter().sum::<u64>() > 10, "too few points were tested: {points:?}");
 }
 
 /// Tests one fault. Returns whether it was hit.
-fn is_hit(fault: &Fault, fall_behind: &impl Fn(&mut Cluster, u64)) -> bool {
+fn check_recovery(fault: &Fault, fall_behind: &impl Fn(&mut Cluster, u64)) -> bool {
     let mut cluster = Cluster::of_three(90);
     cluster.write(5);
     cluster.settle(PARTITION, &[1, 2, 3]);
@@ -73,12 +74,12 @@ fn diverge(cluster: &mut Cluster, old: u64) {
 }
 
 #[test]
-fn disk_error_while_a_replica_truncates() {
+fn replica_recovers_from_any_disk_error_during_a_truncation() {
     sweep(diverge);
 }
 
 #[test]
-fn disk_error_while_a_replica_installs_a_snapshot() {
+fn replica_recovers_from_any_disk_error_while_it_installs_a_snapshot() {
     sweep(|cluster, old| {
         diverge(cluster, old);
         cluster.write(30);

@@ -42,7 +42,6 @@ pub(super) struct Actor {
     group: Arc<RaftGroup>,
     items: mpsc::Receiver<ProduceItem>,
     bytes: Arc<QueuedBytes>,
-
     pace: Arc<Pace>,
     overlay: Overlay,
     term: Term,
@@ -85,6 +84,7 @@ impl Actor {
             if !is_disk_behind && self.gathered.is_due(self.in_flight.len(), is_node_busy) {
                 if is_node_busy && self.gathered.is_small() {
                     self.pace.wait_for_turn().await;
+                    // Adds the requests that have arrived meanwhile.
                     if let Ok(item) = self.items.try_recv() {
                         self.gather(item);
                     }

@@ -1,5 +1,5 @@
-//! Holds back the small entries of a busy node. Requests that wait before their proposal can still
-//! share an entry. After it, each costs its own work on all replicas.
+//! Delays the small entries of a busy node, so that more requests share one. Proposed entries cannot
+//! be combined.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ impl Pace {
         self.entries.available_permits() == 0 || self.turns.available_permits() == 0
     }
 
-    /// Returns the permit for [`holding`].
+    /// Counts an entry as in flight until the permit is dropped.
     pub(super) fn count_entry(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.entries).try_acquire_owned().ok()
     }
