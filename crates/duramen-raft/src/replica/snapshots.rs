@@ -151,6 +151,7 @@ impl Replica {
         let bytes = saved?;
         self.snapshot_bytes.store(bytes, Ordering::Relaxed);
         *end = snapshot.end_index();
+        self.note_trimmed(*end);
         // An interrupted transfer would otherwise keep its disk space until the next restart.
         self.inbox.clear();
         Ok(())

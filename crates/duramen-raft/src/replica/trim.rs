@@ -37,6 +37,7 @@ impl Replica {
             self.stored_snapshot()?.filter(|it| untrimmed.contains(&it.end_index()))
         {
             self.check_history(&stored)?;
+            self.set_log_start_target(stored.end_index());
             stored.last_log_id.into_iter().for_each(|id| self.purge(id));
         }
         Ok(())
@@ -73,8 +74,14 @@ impl Replica {
                 moved => moved?,
             }
         }
-        self.lock().trimmed_to = target;
+        self.note_trimmed(target);
         self.log.remove_garbage().map(drop).map_err(|error| self.io_error(error))
+    }
+
+    /// Records that a restart would trim the log up to an index, without applying any entry.
+    pub(super) fn note_trimmed(&self, index: LogIndex) {
+        let mut state = self.lock();
+        state.trimmed_to = state.trimmed_to.max(index);
     }
 
     fn move_starts(&self, purged_end: LogIndex) -> io::Result<()> {

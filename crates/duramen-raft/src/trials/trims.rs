@@ -4,9 +4,18 @@ use std::sync::Arc;
 
 use duramen_partition::tier::{Change, List, Owner};
 use duramen_types::{ClusterId, Offset};
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::cluster::{Cluster, PARTITION};
 use crate::{GroupId, TrimTarget, limits};
+
+/// Blocks the trims and checkpoints of a node.
+fn hold_upkeep(cluster: &mut Cluster, node: u64) -> OwnedSemaphorePermit {
+    cluster.call(node, |host| async move {
+        let all = u32::try_from(limits::UPKEEP_IN_PARALLEL).unwrap();
+        Arc::clone(host.upkeep()).acquire_many_owned(all).await.unwrap()
+    })
+}
 
 #[test]
 fn local_trim_keeps_entries_that_are_not_committed() {
@@ -29,18 +38,35 @@ fn local_trim_keeps_entries_that_are_not_committed() {
 }
 
 #[test]
-fn applied_trim_survives_a_stop_before_it_was_made() {
+fn pending_trim_resumes_after_a_restart() {
     let mut cluster = Cluster::of_three(93);
     cluster.write(40);
     let node = cluster.followers(PARTITION)[0];
-    let _held = cluster.call(node, |host| async move {
-        let all = u32::try_from(limits::UPKEEP_IN_PARALLEL).unwrap();
-        Arc::clone(host.upkeep()).acquire_many_owned(all).await.unwrap()
-    });
+    let _held = hold_upkeep(&mut cluster, node);
     let start = cluster.trim(PARTITION);
     cluster.settle(PARTITION, &[1, 2, 3]);
     cluster.stop(node);
     cluster.start(node);
+    cluster.until_starts_at(node, PARTITION, start);
+}
+
+/// Raft delays the trim itself as long as it sends the entries to a slow follower.
+#[test]
+fn checkpoints_resume_once_the_snapshot_of_a_trim_is_stored() {
+    let mut cluster = Cluster::of_three(97);
+    let node = cluster.leader(PARTITION);
+    let _held = hold_upkeep(&mut cluster, node);
+    cluster.write(40);
+    let start = cluster.trim(PARTITION);
+    let group = cluster.group(node, PARTITION);
+    let replica = Arc::clone(&group.replica);
+    assert!(!replica.has_checkpoint_ready());
+    cluster.call(node, |_| async move { group.trigger_snapshot().await.unwrap() });
+    cluster.until("a checkpoint can be written", |_| replica.has_checkpoint_ready());
+    drop(replica);
+    cluster.stop(node);
+    cluster.start(node);
+    assert_eq!(cluster.group(node, PARTITION).replica.log_start_target(), Some(start));
     cluster.until_starts_at(node, PARTITION, start);
 }
 
