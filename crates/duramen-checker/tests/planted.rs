@@ -48,6 +48,13 @@ fn planted(seed: u64, kind: &str) -> (Report, Report) {
     planted.expect("one of the histories is suitable")
 }
 
+fn assert_reported(seed: u64, kind: &str) {
+    let (before, after) = planted(seed, kind);
+    assert!(after.count(kind) > before.count(kind), "seed {seed}, {kind}: {after}");
+    let fails = kind != "int-send-skip";
+    assert_eq!(!after.is_sound(), fails, "seed {seed}, {kind}: {after}");
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 150, failure_persistence: None, ..ProptestConfig::default() })]
 
@@ -58,12 +65,13 @@ proptest! {
 
     #[test]
     fn planted_anomaly_is_reported_under_its_name(seed in any::<u64>(), kind in 0..KINDS.len()) {
-        let kind = KINDS[kind];
-        let (before, after) = planted(seed, kind);
-        assert!(after.count(kind) > before.count(kind), "seed {seed}, {kind}: {after}");
-        let fails = kind != "int-send-skip";
-        assert_eq!(!after.is_sound(), fails, "seed {seed}, {kind}: {after}");
+        assert_reported(seed, KINDS[kind]);
     }
+}
+
+#[test]
+fn value_that_may_have_been_trimmed_is_not_planted_as_unseen() {
+    assert_reported(8_780_503_420_932_670_715, "unseen");
 }
 
 #[test]

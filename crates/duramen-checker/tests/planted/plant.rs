@@ -152,8 +152,10 @@ impl Saboteur<'_> {
             Step::Invoke { op: other, .. } | Step::Complete { op: other, .. } => *other == op,
             _ => false,
         };
-        // Without the acknowledged offset, the value's place is unknown.
-        if kind == "lost-write" && !self.is_placed(op, (key, value))? {
+        // Without the acknowledged offset, the value's place is unknown, so a trim may explain it.
+        let is_trimmed = self.script.log_starts[key as usize] > 0;
+        let needs_place = kind == "lost-write" || (kind == "unseen" && is_trimmed);
+        if needs_place && !self.is_placed(op, (key, value))? {
             return None;
         }
         match kind {
