@@ -77,6 +77,21 @@ impl Sessions {
         sessions
     }
 
+    /// Like [`adopt`](Self::adopt), for a coordinator that has missed effects. Its proposed removals
+    /// can still be applied, so those members get no new session.
+    #[must_use]
+    pub fn restarted(&self, state: &State, now: Duration) -> Self {
+        let mut next = Self::adopt(state, now);
+        for ((name, id), session) in &self.sessions {
+            let member = state.group(name).and_then(|group| group.member(id));
+            if member.is_some_and(|member| session.expiring == Some(member.epoch)) {
+                next.close(name, id);
+                next.insert(name, id, *session);
+            }
+        }
+        next
+    }
+
     /// Handles a heartbeat. Returns the member's current epoch. If the member has a different one,
     /// it must receive its assignment.
     ///
@@ -260,7 +275,11 @@ impl Sessions {
         let length = Duration::from_millis(u64::from(member.session_ms));
         let queued = now.saturating_add(length);
         let session = Session { heard: now, length, revocation: None, queued, expiring: None };
-        self.queue.insert((queued, group.clone(), id.clone()));
+        self.insert(group, id, session);
+    }
+
+    fn insert(&mut self, group: &GroupName, id: &MemberId, session: Session) {
+        self.queue.insert((session.queued, group.clone(), id.clone()));
         self.sessions.insert((group.clone(), id.clone()), session);
     }
 

@@ -270,11 +270,12 @@ impl Shard {
         self.copy.gather(true);
         let state = self.state();
         let since = self.now();
-        let sessions = Sessions::adopt(&state, since);
         let mut lead = lock(&self.lead);
-        let classic = match lead.take() {
-            Some(before) if before.term == term => before.classic,
-            _ => ClassicGroups::adopt(&state, self.timing, self.now()),
+        let (sessions, classic) = match lead.take() {
+            Some(before) if before.term == term => {
+                (before.sessions.restarted(&state, since), before.classic)
+            }
+            _ => (Sessions::adopt(&state, since), ClassicGroups::adopt(&state, self.timing, since)),
         };
         let (streams, may_own, hosts) = Default::default();
         *lead = Some(Lead { term, since, sessions, streams, may_own, hosts, classic });

@@ -138,6 +138,21 @@ fn lease_is_not_renewed_while_a_removal_is_in_flight() {
 }
 
 #[test]
+fn restart_keeps_only_the_removals_that_can_still_be_applied() {
+    let mut log = one_reader();
+    let mut before = Sessions::adopt(&log.state, Duration::ZERO);
+    let (at, epoch, now) = ((&name(), &id("a")), log.epoch("a"), SECOND * 10);
+    assert_eq!(before.due(&log.state, now, 10).len(), 1);
+    let mut sessions = before.restarted(&log.state, now);
+    assert_eq!(sessions.renew_lease(&log.state, at, epoch, now), Ok((epoch, SECOND * 10)));
+    assert_eq!(expiry(&sessions.due(&log.state, now + SECOND, 10)), [("a", ExpiryCause::Session)]);
+
+    log.join("b");
+    log.assign();
+    assert_eq!(before.restarted(&log.state, now).next_due(), Some(SECOND * 20));
+}
+
+#[test]
 fn lease_ends_at_the_revocation_deadline() {
     let mut log = one_reader();
     log.join("b");
