@@ -63,6 +63,21 @@ def test_outage_of_the_store_is_shown_until_it_ends(servers):
     wait_for(lambda: tier(servers).get("tier_end_offset") == 2 and has_findings(servers))
 
 
+def test_no_catalog_is_written_into_an_empty_mount_point(servers):
+    mount = servers.home / "tier"
+    wait_for(lambda: metric(servers, "tier_catalog_timestamp_seconds") > 0)
+
+    def wait_for_failures():
+        before = metric(servers, "tier_catalog_failures_total")
+        wait_for(lambda: metric(servers, "tier_catalog_failures_total") >= before + 2 or any(mount.glob("*/catalog")))
+
+    mount.rename(servers.home / "unmounted")
+    wait_for_failures()
+    mount.mkdir()
+    wait_for_failures()
+    assert not any(mount.glob("*/catalog"))
+
+
 def test_only_tiered_topics_show_a_tier_and_need_a_store(servers):
     assert "tier" not in api(servers).post("/v1/topics", {"name": "plain"})
     assert "tier" not in servers.json("topic describe plain", login="")

@@ -12,12 +12,15 @@ mod upload;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use duramen_boxed::boxed;
+
 use self::bucket::Bucket;
 pub(crate) use self::job::ReplicaTier;
 pub use self::status::TierStatus;
 use crate::access::gate::Gate;
 use crate::access::serving_node::ServingNode;
-use crate::cold::Cold;
+use crate::cold::{Cold, TierError};
+use crate::error::BrokerError;
 use crate::options::TierOptions;
 
 /// Moves the records of the partitions that this node leads to the object store.
@@ -42,6 +45,16 @@ impl Tier {
     #[must_use]
     pub fn options(&self) -> Option<&TierOptions> {
         self.bucket.as_ref().map(|it| &it.options)
+    }
+
+    /// Checks that this node's store is the one that most nodes use, and not an empty mount point.
+    ///
+    /// # Errors
+    /// [`BrokerError::Tier`] if it is not, or if it does not answer.
+    #[boxed]
+    pub async fn check_store(&self) -> Result<(), BrokerError> {
+        let bucket = self.bucket.as_ref().ok_or(TierError::NoStore)?;
+        Ok(bucket.check_shared(self.gate.local()?).await?)
     }
 
     /// Uploads and deletes. Never returns.

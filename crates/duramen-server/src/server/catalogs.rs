@@ -50,18 +50,21 @@ impl Writer {
                 biased;
                 () = broker.stopping() => return,
                 () = leading => {}
-                () = self.write_regularly(cluster, &newest) => {}
+                () = self.write_regularly(&broker, cluster, &newest) => {}
             }
         }
     }
 
     /// Never returns.
-    async fn write_regularly(&self, cluster: ClusterId, newest: &watch::Sender<Duration>) {
+    async fn write_regularly(
+        &self,
+        broker: &Broker,
+        cluster: ClusterId,
+        newest: &watch::Sender<Duration>,
+    ) {
         let (interval, mut retry) = (self.tier.interval, limits::CATALOG_RETRY);
         loop {
-            let task = self.env.tasks.request("catalog", self.clone().write(cluster));
-            let written = task.finished().await.ok().flatten();
-            let pause = match written.unwrap_or_else(|| Err("the task has panicked".to_owned())) {
+            let pause = match self.check_and_write(broker, cluster).await {
                 Ok(time) => {
                     let millis = u64::try_from(time.as_millis()).unwrap_or(0);
                     newest.send_replace(Duration::from_millis(millis));
@@ -79,6 +82,17 @@ impl Writer {
             };
             sleep(pause.max(limits::CATALOG_CHECK_INTERVAL)).await;
         }
+    }
+
+    async fn check_and_write(
+        &self,
+        broker: &Broker,
+        cluster: ClusterId,
+    ) -> Result<Timestamp, String> {
+        broker.tier().check_store().await.map_err(|error| error.to_string())?;
+        let task = self.env.tasks.request("catalog", self.clone().write(cluster));
+        let written = task.finished().await.ok().flatten();
+        written.unwrap_or_else(|| Err("the task has panicked".to_owned()))
     }
 
     /// Uses a thread, because a backup hashes and syncs files. Dropping the future cancels the work.
