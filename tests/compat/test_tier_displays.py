@@ -76,6 +76,8 @@ def test_no_catalog_is_written_into_an_empty_mount_point(servers):
     mount.mkdir()
     wait_for_failures()
     assert not any(mount.glob("*/catalog"))
+    output(servers, "produce history", "second\n")
+    wait_for(lambda: "check that it is mounted" in (tier(servers).get("last_error") or ""))
 
 
 def test_only_tiered_topics_show_a_tier_and_need_a_store(servers):

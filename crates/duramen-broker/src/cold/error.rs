@@ -16,6 +16,8 @@ pub enum TierError {
         "only {found} of {nodes} nodes have reached this store: start every node with the same --tier"
     )]
     NotShared { found: usize, nodes: usize },
+    #[error("the store has lost {key}: check that it is mounted")]
+    MarkerLost { key: String },
     #[error("{key}: {error}")]
     Store { key: String, error: StoreError },
     #[error("the object {key} is damaged")]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_env::panics::lock;
-use duramen_env::store::Store;
+use duramen_env::store::{Store, StoreError};
 use duramen_metadata::TierConfig;
 use futures::future::try_join_all;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -85,7 +85,12 @@ impl Bucket {
     /// leaves an empty directory that accepts writes.
     pub(super) async fn check_shared(&self, local: &ServingNode) -> Result<(), TierError> {
         if let Some(key) = self.seen_marker.get() {
-            return requests::in_time(key, 0, self.store().size(key)).await.map(drop);
+            return match requests::in_time(key, 0, self.store().size(key)).await {
+                Err(TierError::Store { key, error: StoreError::Missing }) => {
+                    Err(TierError::MarkerLost { key })
+                }
+                found => found.map(drop),
+            };
         }
         match self.find_markers(local).await {
             // The first upload can be quicker than the markers.
