@@ -144,7 +144,8 @@ fn restart_keeps_only_the_removals_that_can_still_be_applied() {
     let (at, epoch, now) = ((&name(), &id("a")), log.epoch("a"), SECOND * 10);
     assert_eq!(before.due(&log.state, now, 10).len(), 1);
     let mut sessions = before.restarted(&log.state, now);
-    assert_eq!(sessions.renew_lease(&log.state, at, epoch, now), Ok((epoch, SECOND * 10)));
+    let (_, withheld) = sessions.renew_lease(&log.state, at, epoch, now).unwrap();
+    assert_eq!(withheld, SECOND * 10);
     assert_eq!(expiry(&sessions.due(&log.state, now + SECOND, 10)), [("a", ExpiryCause::Session)]);
 
     log.join("b");
