@@ -7,5 +7,6 @@ pub(crate) const THREADS_VARIABLE: &str = "TOKIO_WORKER_THREADS";
 /// value is a mistake.
 pub(crate) const THREADS_MAX: usize = 1_024;
 
-/// Tasks that a busy single thread runs before it looks at sockets and timers: some milliseconds.
-pub(crate) const TASKS_BETWEEN_EVENTS: u32 = 255;
+/// Tasks that a busy single thread runs before it looks at sockets and timers: about ten milliseconds.
+/// Tasks that have yielded wait as long, so that started entries finish before new ones get their turn.
+pub(crate) const TASKS_BETWEEN_EVENTS: u32 = 1_023;
