@@ -60,8 +60,10 @@ impl FeatureLevel {
     pub const TWELVE: Self = Self(12);
     /// The level that adds tiered storage.
     pub const THIRTEEN: Self = Self(13);
+    /// The level at which queues deliver from the tier without copies, and restores use the tier.
+    pub const FOURTEEN: Self = Self(14);
     /// The newest level that this version supports.
-    pub const NEWEST: Self = Self::THIRTEEN;
+    pub const NEWEST: Self = Self::FOURTEEN;
 
     /// Creates a level from another node or a file. It may be higher than [`Self::NEWEST`].
     #[must_use]
