@@ -1,6 +1,5 @@
-# cargo xtask dist && docker build -t duramen:0.1.0 target/dist
+# cargo xtask dist && docker build -t localhost/duramen:0.1.0 target/dist
 FROM scratch
-LABEL org.opencontainers.image.source="https://github.com/duramen/duramen"
 COPY duramen LICENSES /
 # A new volume gets the owner of this directory.
 COPY --chown=65532:65532 empty /data
