@@ -1,6 +1,7 @@
 # cargo xtask dist && docker build -t localhost/duramen:0.1.0 target/dist
 FROM scratch
 COPY duramen LICENSES /
+COPY ca-certificates.crt /etc/ssl/certs/
 # A new volume gets the owner of this directory.
 COPY --chown=65532:65532 empty /data
 USER 65532:65532

@@ -2,7 +2,7 @@
 """usage: build.py PROGRAM DIR
 
 Writes the packages of PROGRAM to DIR; `cargo xtask dist` runs this. The same program gives the
-same bytes. Needs cargo, readelf, strip, GNU tar and dpkg-deb.
+same bytes. Needs cargo, readelf, strip, GNU tar, dpkg-deb and the package ca-certificates.
 """
 
 import base64
@@ -123,6 +123,19 @@ def wheel(out, version, files):
     return name
 
 
+def image_files(notices):
+    """Returns the Dockerfile and the text files that it copies."""
+    # The bundle in /etc would also have the private CAs of this machine.
+    authorities = sorted(Path("/usr/share/ca-certificates/mozilla").glob("*.crt"))
+    if not authorities:
+        sys.exit("the image needs the public CAs: install the package ca-certificates")
+    return {
+        "Dockerfile": (ROOT / "deploy/Dockerfile").read_bytes(),
+        "LICENSES": notices + b"\n\n== Mozilla's CA certificates: MPL-2.0, https://mozilla.org/MPL/2.0/\n",
+        "ca-certificates.crt": b"\n".join(file.read_bytes() for file in authorities),
+    }
+
+
 def main(unstripped, out, scratch):
     if b"INTERP" in run("readelf", "--program-headers", unstripped):
         sys.exit(f"{unstripped} is linked dynamically, but the image and the packages need a static program")
@@ -133,8 +146,7 @@ def main(unstripped, out, scratch):
     run("strip", "-o", program, unstripped)
     version = run(program, "--version").decode().split()[1]
     files = installed_files(program, scratch / "man")
-    write(out, {"Dockerfile": (ROOT / "deploy/Dockerfile").read_bytes()})
-    write(out, {"LICENSES": files["share/doc/duramen/copyright"]})
+    write(out, image_files(files["share/doc/duramen/copyright"]))
     names = [
         program.name,
         tarball(out, version, files, scratch / "tar"),

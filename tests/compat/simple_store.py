@@ -1,5 +1,6 @@
 """An S3-compatible store in memory that has only the calls for single objects, and lists."""
 
+import ssl
 import threading
 from collections.abc import Callable
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -11,8 +12,10 @@ BUCKET = "/backups/"
 class SimpleStore(ThreadingHTTPServer):
     """Serves one bucket on loopback. `on_upload` runs before an upload is answered."""
 
-    def __init__(self) -> None:
+    def __init__(self, tls: ssl.SSLContext | None = None) -> None:
         super().__init__(("127.0.0.1", 0), Handler)
+        if tls:
+            self.socket = tls.wrap_socket(self.socket, server_side=True)
         self.objects: dict[str, bytes] = {}
         self.on_upload: Callable[[str], None] = lambda key: None
         threading.Thread(target=self.serve_forever, daemon=True).start()

@@ -21,6 +21,19 @@ tlsSecret: ""
 # With `amqp_listen: 0.0.0.0:5672`, the service and the network policy also get that port. The same
 # holds for sqs_listen, pubsub_listen and azure_listen.
 settings: {}
+# Further variables and their sources, as in a container. A tier in S3 needs the AWS_* variables.
+env: []
+envFrom: []
+serviceAccount:
+  # Creates the account. Its default name is that of the release.
+  create: false
+  # Without `create`, an existing account. Default: that of the namespace.
+  name: ""
+  # Annotations of a created account, such as eks.amazonaws.com/role-arn.
+  annotations: {}
+# A ConfigMap with CAs in PEM files, for S3, an identity provider or push endpoints. They are
+# trusted besides the public CAs of the image.
+caConfigMap: ""
 # Keep it 30 s longer than settings.stop_wait.
 terminationGracePeriodSeconds: 60
 
@@ -47,7 +60,7 @@ shareMachines: false
 nodeSelector: {}
 tolerations: []
 podAnnotations: {}
-# Further mounts, for example the CAs of an identity provider.
+# Further mounts.
 volumes: []
 volumeMounts: []
 # Lets only the nodes reach the port for replication.

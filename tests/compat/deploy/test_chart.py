@@ -18,6 +18,10 @@ UNUSUAL = {
     "settings": {"amqp_listen": "0.0.0.0:5672"},
     "storage": {"className": "fast"},
     "external": {"host": "d-{id}.example.com", "annotations": {"name": "d-{id}"}},
+    "env": [{"name": "AWS_REGION", "valueFrom": {"configMapKeyRef": {"name": "s3", "key": "region"}}}],
+    "envFrom": [{"secretRef": {"name": "s3"}}],
+    "serviceAccount": {"create": True, "annotations": {"role": "tier"}},
+    "caConfigMap": "store",
     "volumes": [{"name": "cas", "configMap": {"name": "cas"}}],
     "volumeMounts": [{"name": "cas", "mountPath": "/cas"}],
 }
@@ -65,7 +69,7 @@ def test_plain_manifests_are_current():
     assert list(committed) == list(rendered), "helm template duramen deploy/helm/duramen > deploy/kubernetes.yaml"
 
 
-@pytest.mark.parametrize("value", ["replicas=2", "security=off", "settings.insecure=true", "external.host=a.example"])
+@pytest.mark.parametrize("value", ["replicas=2", "security=off", "settings.insecure=true", "external.host=a.example", "settings.aws_region=a"])
 def test_harmful_values_are_rejected(value):
     result = attempt(f"helm template duramen {CHART} --set {value}")
     assert result.returncode == 1 and value.split("=")[0] in result.stderr

@@ -7,6 +7,10 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{ .Values.tlsSecret | default (print .Release.Name "-tls") }}
 {{- end }}
 
+{{- define "duramen.account" -}}
+{{ .Values.serviceAccount.name | default (ternary .Release.Name "" .Values.serviceAccount.create) }}
+{{- end }}
+
 {{/* The settings of a node. They never depend on the replicas, so that scaling restarts no pod. */}}
 {{- define "duramen.settings" -}}
 {{- $domain := printf "%s-nodes.$(NAMESPACE).svc.%s" .Release.Name .Values.clusterDomain }}

@@ -7,6 +7,11 @@
 {{- if or (lt (int .Values.seeds) 1) (lt (int .Values.replicas) (int .Values.seeds)) }}
 {{- fail "seeds must be between 1 and replicas, because a new cluster waits for all seeds" }}
 {{- end }}
+{{- range keys .Values.settings }}
+{{- if regexMatch "^(aws|ssl_cert)_" (lower .) }}
+{{- fail (printf "settings.%s is not a setting of Duramen: put %s into env" . (upper .)) }}
+{{- end }}
+{{- end }}
 {{- $tls := ne .Values.security "insecure" -}}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -29,6 +34,9 @@ spec:
       annotations: {{ toJson .Values.podAnnotations }}
     spec:
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
+      {{- with include "duramen.account" . }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
       automountServiceAccountToken: false
       enableServiceLinks: false
       imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
@@ -73,6 +81,16 @@ spec:
             - name: DURAMEN_{{ upper $key }}
               value: {{ include "duramen.value" $value | quote }}
             {{- end }}
+            {{- if .Values.caConfigMap }}
+            - {name: SSL_CERT_FILE, value: /etc/ssl/certs/ca-certificates.crt}
+            - {name: SSL_CERT_DIR, value: /private-cas}
+            {{- end }}
+            {{- range .Values.env }}
+            - {{ toJson . }}
+            {{- end }}
+          {{- with .Values.envFrom }}
+          envFrom: {{ toJson . }}
+          {{- end }}
           ports:
             - {name: grpc, containerPort: 7650}
             - {name: http, containerPort: 7651}
@@ -105,14 +123,21 @@ spec:
             {{- if $tls }}
             - {name: tls, mountPath: /tls, readOnly: true}
             {{- end }}
+            {{- if .Values.caConfigMap }}
+            - {name: private-cas, mountPath: /private-cas, readOnly: true}
+            {{- end }}
             {{- range .Values.volumeMounts }}
             - {{ toJson . }}
             {{- end }}
-      {{- if or $tls .Values.volumes }}
+      {{- if or $tls .Values.caConfigMap .Values.volumes }}
       volumes:
         {{- if $tls }}
         - name: tls
           secret: {secretName: {{ include "duramen.secret" . }}, defaultMode: 0440}
+        {{- end }}
+        {{- with .Values.caConfigMap }}
+        - name: private-cas
+          configMap: {name: {{ quote . }}}
         {{- end }}
         {{- range .Values.volumes }}
         - {{ toJson . }}
