@@ -186,6 +186,13 @@ def test_duplicate_is_dropped(client, admin, name):
     assert texts(receive(client.get_queue_receiver(name), 2)) == ["first", "other"]
 
 
+def test_duplicates_do_not_restart_their_window(cluster, client, admin, name):
+    admin.create_queue(name, requires_duplicate_detection=True)
+    run(cluster, f"queue alter {name} --set dedup.window=2s")
+    with client.get_queue_sender(name) as sender, client.get_queue_receiver(name) as receiver:
+        wait_for(lambda: sender.send_messages(ServiceBusMessage("tick", message_id="same")) or len(peek(receiver)) == 2, patience=30)
+
+
 def test_peek_pages_without_locking(client, receiver, name):
     send(client, name, *"abc")
     assert [texts(receiver.peek_messages(2)) for _ in range(3)] == [["a", "b"], ["c"], []]

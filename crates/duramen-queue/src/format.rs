@@ -47,6 +47,17 @@ pub(crate) enum LedgerChange {
     /// Replaces the session with this hashed key. One without a lock and a state is removed. Needs
     /// feature level 12.
     Session(NonZeroU64, Box<Session>),
+    /// Marks records as duplicates that do not start a window. Needs feature level 14.
+    Mark(MarkBlock),
+    /// Removes the blocks whose marks are all before this offset. Needs feature level 14.
+    Unmark(Offset),
+}
+
+/// Marks some of the 64 offsets from `64 * number` on. The lowest bit is the first offset.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct MarkBlock {
+    pub(crate) number: u64,
+    pub(crate) bits: u64,
 }
 
 /// A key of a queue with sessions.

@@ -10,6 +10,12 @@ use duramen_types::Timestamp;
 
 use crate::Setting;
 
+/// Whether a queue is a FIFO queue of SQS.
+#[must_use]
+pub fn is_fifo(queue: &str, settings: &BTreeMap<String, String>) -> bool {
+    queue.ends_with(".fifo") && ORDER.is(settings, &ByKey)
+}
+
 /// A setting with values of a type.
 #[derive(Clone, Copy, Debug)]
 pub struct Key<T> {
@@ -46,6 +52,8 @@ pub const DEAD_RETENTION: Key<Span> =
     key("dead.retention", "30d", "a duration from 1s, unlimited, or until-copied");
 /// As `dead.retention`: a dead letter moves to the dead-letter topic. Needs feature level 12.
 pub const UNTIL_COPIED: &str = "until-copied";
+/// The label with the path of a Service Bus entity.
+pub const SERVICE_BUS_NAME: &str = "label.servicebus.name";
 /// Which messages are delivered in order.
 pub const ORDER: Key<ByKey> = key("order", "none", "none, key or header:NAME");
 /// Whether a dead letter holds up the later messages of its key.

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use duramen_types::{LedgerEntry, Offset};
 use serde::{Deserialize, Serialize};
 
+use crate::duplicate_marks::DuplicateMarks;
 use crate::format::{
     AttachmentKind, End, Job, LedgerChange, Message, Origin, Place, Run, State, WorkerId,
 };
@@ -29,12 +30,13 @@ pub(crate) struct Ledger {
     /// The deferred messages, also while they are leased.
     pub(crate) deferred: OffsetMap<()>,
     pub(crate) sessions: Sessions,
+    pub(crate) marks: DuplicateMarks,
 }
 
 impl Ledger {
     /// The ledger's size in open messages.
     pub(crate) fn load(&self) -> usize {
-        self.messages.len() + SESSION_WEIGHT * self.sessions.all.len()
+        self.messages.len() + SESSION_WEIGHT * self.sessions.all.len() + self.marks.blocks().len()
     }
 
     /// Applies a change. An `Attach` must be converted to `Attached` first, because only the caller
@@ -74,6 +76,8 @@ impl Ledger {
             }
             LedgerChange::Count(end, count) => self.totals.add(*end, *count),
             LedgerChange::Active(worker) => self.active = Some(*worker),
+            LedgerChange::Mark(block) => self.marks.add(*block),
+            LedgerChange::Unmark(offset) => self.marks.remove_blocks_before(*offset),
             LedgerChange::Job(job) => self.job = Some(job.clone()),
             LedgerChange::Session(key, session) => self.sessions.replace(*key, session),
             LedgerChange::Attached(slot, AttachmentKind::State, place) => {
@@ -105,6 +109,7 @@ impl Ledger {
             .chain(messages.map(|(at, message)| LedgerChange::Set(Run::one(at), *message)))
             .chain(self.attachments.snapshot())
             .chain(self.sessions.snapshot())
+            .chain(self.marks.blocks().map(LedgerChange::Mark))
     }
 }
 

@@ -23,6 +23,7 @@
 mod backup;
 mod call;
 mod dispatcher;
+mod duplicate_marks;
 mod error;
 mod filter;
 mod format;

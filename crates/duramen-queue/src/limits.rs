@@ -58,6 +58,10 @@ pub(crate) const FILTER_DEPTH_MAX: usize = 32;
 /// Records of a partition that the duplicate window reaches back. A new leader reads them again.
 pub const DUPLICATE_RECORDS_MAX: u64 = 1_000_000;
 
+/// Above this many open messages in the partition, duplicates are no longer marked, so that marks
+/// leave room for messages. A block of marks counts as one message.
+pub(crate) const ROOM_FOR_MARKS: usize = PARTITION_OPEN_MESSAGES_MAX / 10 * 8;
+
 /// Unsent outputs of a partition. Above this size, messages with outputs cannot be settled.
 pub const OUTBOX_BYTES_MAX: u64 = 64 << 20;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use duramen_record::{PlainRecord, partition_for_key};
 use duramen_types::{
-    LedgerEntry, LedgerId, Offset, PartitionId, Timestamp, TopicId, TopicPartition,
+    FeatureLevel, LedgerEntry, LedgerId, Offset, PartitionId, Timestamp, TopicId, TopicPartition,
 };
 
 use crate::call::Ticket;
@@ -20,6 +20,11 @@ pub trait Partition {
 
     /// The offsets from the log start to the last stable offset.
     fn offsets(&self) -> Range<Offset>;
+
+    /// The cluster's feature level.
+    fn level(&self) -> FeatureLevel {
+        FeatureLevel::NEWEST
+    }
 
     /// The size of the largest deliverable message.
     fn message_bytes_max(&self) -> usize {

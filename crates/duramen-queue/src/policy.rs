@@ -75,6 +75,25 @@ pub enum Start {
     Offset(Offset),
 }
 
+/// The record from which the duplicate window of a message id counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WindowStart {
+    /// Its latest record, so that retries are skipped for as long as they continue.
+    Latest,
+    /// Its latest record that was not a duplicate, as in SQS and Service Bus.
+    Accepted,
+}
+
+impl WindowStart {
+    fn of(queue: &str, settings: &BTreeMap<String, String>) -> Self {
+        if keys::is_fifo(queue, settings) || settings.contains_key(keys::SERVICE_BUS_NAME) {
+            Self::Accepted
+        } else {
+            Self::Latest
+        }
+    }
+}
+
 /// The parsed settings of a queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Policy {
@@ -102,6 +121,7 @@ pub struct Policy {
     pub(crate) keeps_expired: bool,
     /// For how long a repeated message id is a duplicate; `None` if ids are not compared.
     pub duplicate_window_ms: Option<i64>,
+    pub(crate) window_start: WindowStart,
     /// Records up to this append time may come from a backup, which lacks their original one.
     pub restored_until: Option<Timestamp>,
     pub(crate) in_flight_max: usize,
@@ -151,6 +171,7 @@ impl Policy {
             ttl_ms: get.value(keys::TTL, |text| limit(text, "none", CENTURY_MS))?,
             keeps_expired: get.value(keys::EXPIRED, |text| either(text, "bury", "drop"))?,
             duplicate_window_ms: get.value(keys::DEDUP_WINDOW, window)?,
+            window_start: WindowStart::of(queue, settings),
             restored_until: None,
             subscription: settings.get(DEAD_SUBSCRIPTION).cloned(),
             in_flight_max: get.value(keys::MAX_IN_FLIGHT, |text| number(text, 1..=100_000))?,

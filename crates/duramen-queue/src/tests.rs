@@ -6,6 +6,7 @@ mod cold;
 mod dead;
 mod deferral;
 mod delivery;
+mod duplicates;
 mod expiry;
 mod harness;
 mod inspect;

@@ -20,7 +20,7 @@ pub(crate) const SUBSCRIPTIONS: &str = "/subscriptions/";
 pub(crate) const DEAD_LETTERS: &str = "/$deadletterqueue";
 
 /// Of a queue or a topic: its path as it was given.
-pub(crate) const NAME: &str = "label.servicebus.name";
+pub(crate) const NAME: &str = duramen_queue::keys::SERVICE_BUS_NAME;
 /// Of a queue or a topic: `Disabled`, `SendDisabled` or `ReceiveDisabled`.
 pub(crate) const STATUS: &str = "label.servicebus.status";
 /// Of a queue: the path of the entity that gets its new messages instead.

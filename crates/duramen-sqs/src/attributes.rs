@@ -84,7 +84,7 @@ impl Queue {
     }
 
     pub(crate) fn is_fifo(&self) -> bool {
-        self.name.ends_with(".fifo") && keys::ORDER.is(&self.settings, &ByKey)
+        keys::is_fifo(&self.name, &self.settings)
     }
 
     pub(crate) fn label(&self, name: &str) -> Option<&str> {

@@ -18,7 +18,7 @@ use duramen_queue::{
 };
 use duramen_raft::RaftGroup;
 use duramen_types::{
-    ErrorKind, LedgerEntry, LedgerId, Offset, PartitionId, Timestamp, TopicPartition,
+    ErrorKind, FeatureLevel, LedgerEntry, LedgerId, Offset, PartitionId, Timestamp, TopicPartition,
 };
 use tokio::time::Instant;
 
@@ -140,6 +140,10 @@ impl Partition for View {
         let progress = *self.group.progress().borrow();
         let start = progress.log_start_offset.max(next_start);
         start..progress.last_stable_offset.max(start.min(progress.high_watermark))
+    }
+
+    fn level(&self) -> FeatureLevel {
+        self.local.metadata().level()
     }
 
     fn message_bytes_max(&self) -> usize {

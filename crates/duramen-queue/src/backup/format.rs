@@ -7,7 +7,7 @@ use duramen_types::{Offset, PartitionId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::PageError;
-use crate::format::{Message, Origin};
+use crate::format::{MarkBlock, Message, Origin};
 use crate::ledger::Totals;
 use crate::limits;
 
@@ -34,6 +34,8 @@ pub(super) enum Item<'a> {
     Output(&'a [u8]),
     /// The name of a session, when its state was stored, and that state. Needs feature level 12.
     State(&'a [u8], Timestamp, &'a [u8]),
+    /// Recent duplicates. They follow `Begin`, and are written from feature level 14.
+    Mark(MarkBlock),
 }
 
 impl Item<'_> {

@@ -45,7 +45,7 @@ impl Ledgers {
         let is_new = |offset| ledger.is_none_or(|it| it.messages.get(offset).is_none());
         while let Some(item) = next_item(&mut page)? {
             match (item, last) {
-                (Item::Begin { .. }, None) if ledger.is_some() => {}
+                (Item::Begin { .. } | Item::Mark(_), None) if ledger.is_some() => {}
                 (Item::Begin { origin, frontier, totals }, None) if examined.is_none() => {
                     let is_inside = origin.offset <= frontier && frontier <= target.end_offset;
                     require(is_inside, "the frontier is outside the log")?;
@@ -55,6 +55,14 @@ impl Ledgers {
                     write(LedgerChange::Frontier(frontier));
                     totals.iter().for_each(|(end, count)| write(LedgerChange::Count(end, count)));
                     examined = Some(origin.offset..frontier);
+                }
+                (Item::Mark(block), None) => {
+                    let is_examined = examined.as_ref().is_some_and(|it| block.is_before(it.end));
+                    require(is_examined, "a duplicate is outside its ledger")?;
+                    if target.level >= FeatureLevel::FOURTEEN && open < limits::ROOM_FOR_MARKS {
+                        open += 1;
+                        write(LedgerChange::Mark(block));
+                    }
                 }
                 (Item::Message(offset, message), _) if last < Some(offset) => {
                     let is_examined = examined.as_ref().is_some_and(|it| it.contains(&offset));

@@ -38,7 +38,7 @@ impl Queue {
         }
         if next > self.ledger.frontier {
             self.write(round, LedgerChange::Frontier(next));
-            self.duplicates.iter_mut().for_each(|duplicates| duplicates.next = next);
+            self.advance_duplicate_window(round);
         }
         Ok(())
     }
@@ -170,7 +170,7 @@ impl Queue {
                     Ok(_) => first_appended_since(round.partition, first..frontier, since)?,
                     Err(_) => return Ok(()),
                 };
-                self.duplicates.insert(Duplicates::new(window_ms, self.policy.restored_until, next))
+                self.duplicates.insert(Duplicates::new(window_ms, &self.policy, next))
             }
         };
         duplicates.next = duplicates.next.max(first);
@@ -181,7 +181,7 @@ impl Queue {
             if let Found::Record(stored) = round.records.record(round.partition, duplicates.next)?
                 && round.matches(&self.policy.filter, &stored.record)
             {
-                duplicates.insert(&stored);
+                duplicates.insert_examined(&stored, &self.ledger.marks);
             }
             duplicates.next = duplicates.next.next();
             round.spend(1);

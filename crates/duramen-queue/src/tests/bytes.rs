@@ -11,8 +11,8 @@ use serde::Serialize;
 use super::sessions::{accept, held};
 use super::*;
 use crate::format::{
-    Attachment, AttachmentKind, Change, Encoder, LedgerChange, Lock, Message, Origin, Place,
-    RouteChange, Run, Session, State, StoredRecord,
+    Attachment, AttachmentKind, Change, Encoder, LedgerChange, Lock, MarkBlock, Message, Origin,
+    Place, RouteChange, Run, Session, State, StoredRecord,
 };
 use crate::{Extras, Series};
 
@@ -76,6 +76,8 @@ fn changes() -> Vec<(Change, String)> {
         (L::Session(key.unwrap(), session.into()), "0a 09 016b 0107e80702 0106"),
         (L::Attach(at(9), Attachment::State("s".into()).into()), "07 09 02 0173"),
         (L::Attached(at(9), AttachmentKind::State, place), "08 09 02 08ac02"),
+        (L::Mark(MarkBlock::of(at(130))), "0b 02 04"),
+        (L::Unmark(at(5)), "0c 05"),
     ];
     let route = [
         (RouteChange::Delete, "05"),

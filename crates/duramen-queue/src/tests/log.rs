@@ -7,7 +7,9 @@ use std::task::Poll;
 
 use ::bytes::Bytes;
 use duramen_record::{Batch, BatchBuilder, Compression, split_batches};
-use duramen_types::{PartitionId, ProducerId, Sequence, Term, TopicId, TopicPartition};
+use duramen_types::{
+    FeatureLevel, PartitionId, ProducerId, Sequence, Term, TopicId, TopicPartition,
+};
 
 use super::*;
 
@@ -21,6 +23,8 @@ pub(super) struct Log {
     pub(super) entries: BTreeMap<LedgerEntry, (Bytes, Timestamp)>,
     batches: BTreeMap<Offset, StoredBatches>,
     next_entry: u64,
+    /// The feature level, unless it is the newest.
+    pub(super) level: Option<FeatureLevel>,
     /// The records before this offset are only in the tier.
     pub(super) cold_end: Offset,
     pub(super) is_store_down: bool,
@@ -83,6 +87,10 @@ impl Log {
 impl Partition for Log {
     fn name(&self) -> (&str, PartitionId) {
         ("orders", PartitionId::new(3))
+    }
+
+    fn level(&self) -> FeatureLevel {
+        self.level.unwrap_or(FeatureLevel::NEWEST)
     }
 
     fn offsets(&self) -> Range<Offset> {
