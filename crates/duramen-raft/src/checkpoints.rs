@@ -41,6 +41,16 @@ pub(crate) fn save(
     Ok(())
 }
 
+/// Writes a checkpoint durably, in place of the one with its index.
+pub(crate) fn replace(
+    disk: &dyn Disk,
+    dir: &Path,
+    owner: LogIdentity,
+    checkpoint: &Checkpoint,
+) -> io::Result<()> {
+    write(disk, dir, owner, &name(checkpoint.index()), &checkpoint.encode())
+}
+
 /// Removes the checkpoints below an index.
 pub(crate) fn remove_below(disk: &dyn Disk, dir: &Path, below: LogIndex) -> io::Result<()> {
     let mut outdated = list(disk, dir)?.into_iter().filter(|index| *index < below);
@@ -103,7 +113,7 @@ fn name(index: LogIndex) -> String {
 }
 
 /// Lists the indexes of all checkpoint files, in ascending order.
-fn list(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<LogIndex>> {
+pub(crate) fn list(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<LogIndex>> {
     let names = disk.names(dir)?;
     let indexes =
         names.iter().filter_map(|name| name.strip_prefix(PREFIX)?.parse().ok().map(LogIndex::new));
@@ -128,6 +138,7 @@ mod tests {
             chain: 7,
             end_offset: Offset::new(index * 2),
             tracker: Tracker::default(),
+            is_trusted: true,
         }
     }
 

@@ -135,6 +135,7 @@ fn saved() -> Checkpoint {
         chain: 7,
         end_offset: Offset::new(80),
         tracker: tracker(),
+        is_trusted: true,
     }
 }
 

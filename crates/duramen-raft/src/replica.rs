@@ -14,6 +14,7 @@ mod partition;
 mod snapshots;
 mod trim;
 mod truncate;
+mod trust;
 
 use std::io;
 use std::path::PathBuf;
@@ -214,7 +215,7 @@ impl Replica {
         let start =
             SnapshotFile::of_log_start(&self.log.replay_start()).map_err(io::Error::other)?;
         let start = SnapshotFile { state: Bytes::new(), ..start };
-        let checkpoint = self.best_checkpoint(self.log.end_index())?;
+        let checkpoint = self.opening_checkpoint()?;
         Ok(checkpoint.map_or(start.clone(), |checkpoint| SnapshotFile {
             last_log_id: Some(checkpoint.log_id),
             membership: checkpoint.tracker.membership,
@@ -250,20 +251,6 @@ impl Replica {
     pub(crate) fn append_time(&self) -> Timestamp {
         let may_decrease = self.level.get() >= FeatureLevel::ONE;
         self.time.append_time(self.log.last_append_time(), may_decrease)
-    }
-
-    /// The newest checkpoint of this log's own history that lies below an index.
-    fn best_checkpoint(&self, below: LogIndex) -> io::Result<Option<Checkpoint>> {
-        let start = self.log.replay_start().first_index;
-        let (disk, owner) = (&*self.env.disk, self.log.identity());
-        checkpoints::newest(disk, &self.dir, owner, below, |checkpoint| {
-            let index = checkpoint.index();
-            if index < start {
-                return Ok(false);
-            }
-            let header = self.log.header_at(index).map_err(io::Error::other)?;
-            Ok(header.chain == checkpoint.chain)
-        })
     }
 
     /// Returns the tracked state before the entry at an index, which must not be before the replay
@@ -320,7 +307,7 @@ impl Replica {
         let Some(log_id) = log_id_before(&start) else { return Ok(()) };
         let (chain, end_offset) = (start.prev_chain, start.base_offset);
         let tracker = self.lock().tracker.clone();
-        self.offer_checkpoint(Checkpoint { log_id, chain, end_offset, tracker });
+        self.offer_checkpoint(Checkpoint { log_id, chain, end_offset, tracker, is_trusted: true });
         Ok(())
     }
 

@@ -80,6 +80,8 @@ pub(crate) struct Checkpoint {
     pub(crate) chain: u64,
     pub(crate) end_offset: Offset,
     pub(crate) tracker: Tracker,
+    /// Unset by earlier versions, whose tracker may include entries that were never committed.
+    pub(crate) is_trusted: bool,
 }
 
 impl Checkpoint {
@@ -90,6 +92,7 @@ impl Checkpoint {
             chain: header.chain,
             end_offset: header.end_offset(),
             tracker,
+            is_trusted: true,
         }
     }
 
@@ -103,6 +106,7 @@ impl Checkpoint {
             chain: self.chain,
             end_offset: self.end_offset.get(),
             state: pb::ReplicaState::decode(self.tracker.encode()).ok(),
+            trusted: self.is_trusted,
         };
         checkpoint.encode_to_vec()
     }
@@ -114,6 +118,7 @@ impl Checkpoint {
             chain: wire.chain,
             end_offset: Offset::new(wire.end_offset),
             tracker: Tracker::from_wire(wire.state?).ok()?,
+            is_trusted: wire.trusted,
         })
     }
 }

@@ -19,6 +19,7 @@ mod leadership;
 mod liars;
 mod moves;
 mod node;
+mod old_checkpoints;
 mod producers;
 mod replication;
 mod restarts;

@@ -2451,6 +2451,9 @@ pub struct Checkpoint {
     pub end_offset: u64,
     #[prost(message, optional, tag = "4")]
     pub state: ::core::option::Option<ReplicaState>,
+    /// Whether the state is known to follow from the log. Earlier versions neither set nor read this.
+    #[prost(bool, tag = "5")]
+    pub trusted: bool,
 }
 /// A snapshot as it is sent between nodes. Groups with a state machine also store it in this form.
 #[derive(Clone, PartialEq, ::prost::Message)]

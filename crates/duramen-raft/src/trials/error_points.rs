@@ -57,7 +57,7 @@ fn check_recovery(fault: &Fault, fall_behind: &impl Fn(&mut Cluster, u64)) -> bo
 }
 
 /// Appends the first batch of a producer, without waiting for its commit.
-fn append(cluster: &mut Cluster, node: u64, producer: u64) {
+pub(super) fn append(cluster: &mut Cluster, node: u64, producer: u64) {
     let end = cluster.group(node, PARTITION).log_tip();
     cluster.call(node, move |host| async move {
         let group = host.group(PARTITION).unwrap();

@@ -28,7 +28,7 @@ fn applied_end(group: &RaftGroup) -> LogIndex {
 
 /// Stops a follower, changes its files, and starts it while it is isolated, so that only its own
 /// state counts. Returns the ends of its applied entries and of its log.
-fn restart_alone(
+pub(super) fn restart_alone(
     cluster: &mut Cluster,
     node: u64,
     end: impl FnOnce(&mut Cluster, u64),
@@ -175,6 +175,7 @@ fn checkpoint_beyond_the_log_is_ignored() {
             chain: 1,
             end_offset: duramen_types::Offset::new(9_000),
             tracker: Tracker::default(),
+            is_trusted: true,
         };
         checkpoints::save(&cluster.node(node).disk, dir, owner, &checkpoint, &[]).unwrap();
     };
