@@ -33,10 +33,14 @@ def check_producer_continues(nodes, kept):
     assert nodes.call("Log", "InitProducer").producer_id != kept["producer"]
 
 
-def check_credentials(nodes, kept):
+def check_logins(nodes, kept):
     for kind, options in [("password", "--user shop --password-file"), ("key", "--token-file")]:
         (nodes.home / kind).write_text(kept[kind])
         assert "shop" in nodes.run(f"user whoami {TLS} {options} {kind}")
+
+
+def check_credentials(nodes, kept):
+    check_logins(nodes, kept)
     client = sqs.connect(nodes.address("sqs"), (kept["signing_id"], kept["signing"]), str(nodes.home / "certs/ca.pem"))
     assert client.get_queue_url(QueueName="sqs-jobs")["QueueUrl"]
 

@@ -176,9 +176,9 @@ def has_settled(nodes: Nodes) -> bool:
     return is_sent and "behind" in nodes.run("consume pending")
 
 
-def read_restored(nodes: Nodes) -> Json:
+def read_restored(nodes: Nodes, *further: Callable[[Nodes], Json]) -> Json:
     """Reads a restored cluster, whose topics have new ids."""
-    contents = read(nodes, BACKED_UP)
+    contents = read(nodes, [*BACKED_UP, *further])
     for topic in contents["topics"].values():
         del topic["id"]
     return contents

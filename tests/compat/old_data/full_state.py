@@ -9,7 +9,7 @@ from protocols import azure, sqs
 from secured import PATIENCE, wait_for
 
 from .basic_state import CENTURY_MS, SMALL_SEGMENTS, append, batch, coordinator, create, join, padded, partition
-from .contents import PROJECT, Json, pubsub, registry
+from .contents import PROJECT, Json, explicit, pubsub, registry
 from .nodes import ADMIN, Nodes
 
 COMPACT = f"cleanup.policy=compact {SMALL_SEGMENTS} min.cleanable.dirty.ratio=0.01 delete.retention.ms={CENTURY_MS}"
@@ -201,9 +201,9 @@ def leave_output_unsent(nodes: Nodes) -> None:
     assert nodes.json("queue describe unsent")["partitions"][0]["outbox_bytes"] > 0
 
 
-def amqp(nodes: Nodes) -> pika.BlockingConnection:
+def amqp(nodes: Nodes, virtual_host: str = "/") -> pika.BlockingConnection:
     host, port = nodes.address("amqp").split(":")
-    return pika.BlockingConnection(pika.ConnectionParameters(host, int(port)))
+    return pika.BlockingConnection(pika.ConnectionParameters(host, int(port), virtual_host))
 
 
 def write_entities(nodes: Nodes) -> None:
@@ -294,7 +294,8 @@ def remove_limits_by_time(nodes: Nodes) -> None:
             nodes.run(f"topic alter {topic['name']} --config retention.ms=-1 --config segment.ms={CENTURY_MS}")
     for queue in nodes.json("queue list"):
         if queue["topics"]:
-            nodes.run(f"queue alter {queue['name']} --set ttl=none --set dead.retention=unlimited")
+            is_moved = explicit(queue["settings"]).get("dead.retention") == "until-copied"
+            nodes.run(f"queue alter {queue['name']} --set ttl=none" + ("" if is_moved else " --set dead.retention=unlimited"))
 
 
 def write(nodes: Nodes) -> Json:
@@ -304,6 +305,4 @@ def write(nodes: Nodes) -> Json:
     write_groups(nodes)
     write_entities(nodes)
     write_schemas(nodes)
-    kept = write_queues(nodes) | write_access(nodes)
-    remove_limits_by_time(nodes)
-    return kept
+    return write_queues(nodes) | write_access(nodes)
