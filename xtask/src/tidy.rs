@@ -1,5 +1,6 @@
 //! Checks rules that neither the compiler nor clippy checks: layers, sizes, names and links.
 
+mod addresses;
 mod circles;
 mod commands;
 mod deletions;
@@ -79,6 +80,7 @@ fn run(root: &Path) -> Result<Vec<Finding>, Box<dyn Error>> {
     findings.extend(circles::check(&files));
     for file in &files {
         findings.extend(source::check_text(file));
+        findings.extend(addresses::check(file));
         if file.has_extension("rs") {
             findings.extend(source::check_rust(file));
             findings.extend(commands::check(file));
