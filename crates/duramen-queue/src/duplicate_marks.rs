@@ -23,6 +23,7 @@ impl MarkBlock {
 
     /// Whether all marks are before an offset.
     pub(crate) fn is_before(self, offset: Offset) -> bool {
+        // Blocks are ordered by number, then by bits, and one bit exceeds all lower ones together.
         self < Self::of(offset)
     }
 }

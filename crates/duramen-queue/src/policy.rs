@@ -85,6 +85,7 @@ pub(crate) enum WindowStart {
 }
 
 impl WindowStart {
+    /// Recognizes the protocol, because its existing queues have no setting for this.
     fn of(queue: &str, settings: &BTreeMap<String, String>) -> Self {
         if keys::is_fifo(queue, settings) || settings.contains_key(keys::SERVICE_BUS_NAME) {
             Self::Accepted
