@@ -107,6 +107,8 @@ struct State {
     /// Checkpoints taken at append and not written yet, because they are not applied; the newest is
     /// the last.
     checkpoints: Vec<Checkpoint>,
+    /// The newest rebuilt checkpoint for which the disk had no room.
+    unsaved_checkpoint: Option<Checkpoint>,
     log_start_target: Option<LogIndex>,
     /// The log start that a restart would reach. A trim is pending while the target is later.
     trimmed_to: LogIndex,

@@ -17,7 +17,11 @@ use crate::tracker::Checkpoint;
 impl Replica {
     /// Returns the newest trusted checkpoint below an index.
     pub(super) fn best_checkpoint(&self, below: LogIndex) -> io::Result<Option<Checkpoint>> {
-        self.newest_checkpoint(below, |it| it.is_trusted || self.machine.is_some())
+        let saved = self.newest_checkpoint(below, |it| it.is_trusted || self.machine.is_some())?;
+        let usable = self.log.replay_start().first_index..below;
+        let unsaved =
+            self.lock().unsaved_checkpoint.clone().filter(|it| usable.contains(&it.index()));
+        Ok(saved.into_iter().chain(unsaved).max_by_key(Checkpoint::index))
     }
 
     /// Returns the checkpoint at which a partition resumes. After an upgrade, this reads the whole log.
@@ -28,12 +32,7 @@ impl Replica {
             return Ok(newest);
         }
         tracing::info!(group = %self.group, "reading the log to rebuild an earlier version's checkpoints");
-        match self.rebuild_checkpoints(end) {
-            Err(error) if is_full(&error) => {
-                tracing::warn!(group = %self.group, %error, "could not write a checkpoint");
-            }
-            rebuilt => rebuilt?,
-        }
+        self.rebuild_checkpoints(end)?;
         self.best_checkpoint(end)
     }
 
@@ -42,7 +41,7 @@ impl Replica {
         let disk = &*self.env.disk;
         for index in checkpoints::list(disk, &self.dir)?.into_iter().filter(|it| *it < end) {
             match self.rebuilt_checkpoint(index) {
-                Ok(Some(new)) => checkpoints::replace(disk, &self.dir, self.log.identity(), &new)?,
+                Ok(Some(new)) => self.keep_rebuilt(new)?,
                 Ok(None) => {}
                 // The checkpoint's own entry is unreadable.
                 Err(error) if is_log_damaged(&error) => {}
@@ -50,6 +49,17 @@ impl Replica {
             }
         }
         Ok(())
+    }
+
+    fn keep_rebuilt(&self, checkpoint: Checkpoint) -> io::Result<()> {
+        match checkpoints::replace(&*self.env.disk, &self.dir, self.log.identity(), &checkpoint) {
+            Err(error) if is_full(&error) => {
+                tracing::warn!(group = %self.group, %error, "could not write a checkpoint");
+                self.lock().unsaved_checkpoint = Some(checkpoint);
+                Ok(())
+            }
+            written => written,
+        }
     }
 
     /// Returns the replacement of a checkpoint, unless it is trusted or invalid.

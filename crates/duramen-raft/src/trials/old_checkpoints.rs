@@ -72,6 +72,11 @@ fn read_all(disk: &SimDisk, dir: &Path, owner: LogIdentity) -> Vec<Checkpoint> {
     indexes.into_iter().map(|index| read(index.next())).collect()
 }
 
+fn full_disk() -> Fault {
+    let full = Fault::new(DiskCall::Write).error(ErrorKind::StorageFull);
+    full.path_contains("checkpoint").times(u64::MAX)
+}
+
 fn erase(tracker: &mut Tracker) {
     *tracker = Tracker::default();
 }
@@ -89,8 +94,8 @@ fn old_checkpoints_keep_their_positions_and_get_their_state_from_the_log() {
 fn old_checkpoints_are_not_used_if_the_disk_has_no_room_for_new_ones() {
     for written in 0..2 {
         let mut upgrade = Upgrade::new();
-        let full = Fault::new(DiskCall::Write).error(ErrorKind::StorageFull).after(written);
-        upgrade.restart(erase, |disk, _| disk.inject(full.path_contains("checkpoint")));
+        let full = full_disk().after(written);
+        upgrade.restart(erase, |disk, _| disk.inject(full));
         assert_eq!(upgrade.saved().iter().filter(|it| it.is_trusted).count() as u64, written);
         upgrade.cluster.write(10);
         upgrade.cluster.check(&[1, 2, 3]);
@@ -107,6 +112,13 @@ fn old_checkpoints_keep_the_state_of_a_damaged_segment() {
         bytes[middle] ^= 1;
         disk.replace(&oldest, &bytes).unwrap();
     };
+    Upgrade::new().restart(
+        |_| {},
+        |disk, dir| {
+            damage(disk, dir);
+            disk.inject(full_disk());
+        },
+    );
     let mut upgrade = Upgrade::new();
     upgrade.restart(|_| {}, damage);
     let group = upgrade.cluster.group(upgrade.node, PARTITION);
