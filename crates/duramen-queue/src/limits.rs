@@ -60,7 +60,7 @@ pub const DUPLICATE_RECORDS_MAX: u64 = 1_000_000;
 
 /// Above this many open messages in the partition, duplicates are no longer marked, so that marks
 /// leave room for messages. A block of marks counts as one message.
-pub(crate) const ROOM_FOR_MARKS: usize = PARTITION_OPEN_MESSAGES_MAX / 10 * 8;
+pub(crate) const ROOM_FOR_MARKS: usize = PARTITION_OPEN_MESSAGES_MAX / 2;
 
 /// Unsent outputs of a partition. Above this size, messages with outputs cannot be settled.
 pub const OUTBOX_BYTES_MAX: u64 = 64 << 20;
