@@ -34,6 +34,8 @@ pub struct SegmentInfo {
     pub end_offset: Offset,
     /// Its length in bytes, without preallocated space.
     pub bytes: u64,
+    /// Its length without the frames that hold no records. After a truncation, this may be too low.
+    pub record_bytes: u64,
     /// The append time of its first frame.
     pub first_append_time: Timestamp,
     /// The append time of its last frame.
@@ -53,6 +55,8 @@ pub(crate) struct Summary {
     pub(crate) end: Boundary,
     /// The total size of the head and the frames in bytes, which is the position of the next frame.
     pub(crate) bytes: u64,
+    /// The size of the frames without records. It may include some that were truncated.
+    pub(crate) internal_bytes: u64,
     /// The append time of the first frame.
     pub(crate) first_append_time: Timestamp,
     /// The largest record timestamp.
@@ -70,6 +74,7 @@ impl Summary {
             base,
             end: base,
             bytes: SEGMENT_HEAD_BYTES as u64,
+            internal_bytes: 0,
             first_append_time: Timestamp::MIN,
             max_timestamp: Timestamp::MIN,
             terms: Vec::new(),
@@ -104,6 +109,9 @@ impl Summary {
             });
         }
         self.max_timestamp = self.max_timestamp.max(header.max_timestamp);
+        if !header.is_data() {
+            self.internal_bytes += header.frame_bytes();
+        }
         self.end = Boundary::after(header);
         self.bytes = position + header.frame_bytes();
     }
@@ -139,13 +147,15 @@ pub(crate) struct Segment {
 
 impl Segment {
     pub(crate) fn info(&self) -> SegmentInfo {
-        let Summary { base, end, bytes, max_timestamp, .. } = &self.summary;
+        let Summary { base, end, bytes, internal_bytes, max_timestamp, .. } = &self.summary;
+        let has_records = end.offset > base.offset;
         SegmentInfo {
             first_index: base.index,
             last_index: end.index.saturating_sub(1),
             base_offset: base.offset,
             end_offset: end.offset,
             bytes: *bytes,
+            record_bytes: if has_records { bytes.saturating_sub(*internal_bytes) } else { 0 },
             first_append_time: self.summary.first_append_time,
             last_append_time: end.append_time,
             max_timestamp: *max_timestamp,
@@ -162,6 +172,7 @@ impl Segment {
             id,
             generation,
             bytes,
+            internal_bytes: self.summary.internal_bytes,
             sealed,
             base,
             end,

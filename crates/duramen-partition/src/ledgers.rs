@@ -167,7 +167,9 @@ fn limit_trim(
     // Earlier copies are only copied again if that frees at least as much as it writes.
     let copied_bytes = needed.attachment_bytes.saturating_mul(2);
     let (mut trim, mut bytes, mut carried_bytes) = (None, 0, 0);
-    for segment in segments.iter().take_while(|segment| segment.last_index < target.index) {
+    let due = || segments.iter().take_while(|segment| segment.last_index < target.index);
+    let mut held_record_bytes: u64 = due().map(|segment| segment.record_bytes).sum();
+    for segment in due() {
         let index = segment.last_index.next();
         let (start_offset, start_entry) = (segment.end_offset, LedgerEntry::new(index.get()));
         let is_before = |entry: Option<LedgerEntry>| entry.is_some_and(|entry| entry < start_entry);
@@ -182,6 +184,12 @@ fn limit_trim(
         if is_before(needed.output) || (is_open && !hold.may_copy) || (is_needed && !may_carry) {
             break;
         }
+        // The backlog is not copied, so only records may push it out.
+        let has_backlog = needed.backlog.is_some_and(|first| first < start_offset);
+        if has_backlog && held_record_bytes <= hold.bytes {
+            break;
+        }
+        held_record_bytes -= segment.record_bytes;
         bytes += segment.bytes;
         carried_bytes += if is_open { segment.bytes } else { 0 };
         let carry = Carry { start_offset, start_entry, from: Offset::ZERO };
@@ -217,6 +225,7 @@ mod tests {
             base_offset: Offset::new(100 * number),
             end_offset: Offset::new(100 * number + 100),
             bytes: BYTES,
+            record_bytes: BYTES / 2,
             first_append_time: Timestamp::EPOCH,
             last_append_time: Timestamp::EPOCH,
             max_timestamp: Timestamp::EPOCH,
@@ -245,6 +254,12 @@ mod tests {
     #[test]
     fn segments_beyond_the_hold_are_carried_a_few_at_a_time() {
         assert_eq!([4 * BYTES, 4 * BYTES - 1, 0].map(|hold| trimmed(record(100), hold)), [1, 2, 3]);
+    }
+
+    #[test]
+    fn only_records_push_the_backlog_out() {
+        let needed = Needed { open_record: None, backlog: Some(Offset::new(100)), ..record(100) };
+        assert_eq!([2 * BYTES, 2 * BYTES - 1, 0].map(|hold| trimmed(needed, hold)), [1, 2, 5]);
     }
 
     #[test]

@@ -162,20 +162,44 @@ impl<R: ReplicatedLog> Partition<'_, R> {
 
     /// Returns the log start that retention by time and size allows, or `None` if nothing can be
     /// trimmed. Trims only whole sealed segments whose entries are committed and locally durable.
+    /// Only records count towards `bytes`, so the work of queues deletes none.
     #[must_use]
     pub fn trim_target(&self, expiry: Option<Expiry>, bytes: Option<u64>) -> Option<TrimTarget> {
+        self.trim_target_by(expiry, bytes, |segment| segment.record_bytes)
+    }
+
+    /// Like [`Self::trim_target`], but all entries count. For records that stay in the tier.
+    #[must_use]
+    pub fn local_trim_target(
+        &self,
+        expiry: Option<Expiry>,
+        bytes: Option<u64>,
+    ) -> Option<TrimTarget> {
+        self.trim_target_by(expiry, bytes, |segment| segment.bytes)
+    }
+
+    fn trim_target_by(
+        &self,
+        expiry: Option<Expiry>,
+        bytes: Option<u64>,
+        size: fn(&SegmentInfo) -> u64,
+    ) -> Option<TrimTarget> {
         let log = self.replica.log();
         let durable_end = log.durable_index().map_or(LogIndex::ZERO, LogIndex::next);
         let committed_end = self.replica.progress().applied_end.min(durable_end);
         let segments = log.segments();
         let total: u64 = segments.iter().map(|segment| segment.bytes).sum();
+        let mut remaining: u64 = segments.iter().map(size).sum();
         let mut trimmed = 0;
         let mut target = None;
         for (at, segment) in segments.iter().enumerate().filter(|(_, segment)| segment.sealed) {
             let rest = segments.get(at..).unwrap_or_default();
             let too_old = expiry.is_some_and(|expiry| expiry.is_reached(rest));
-            let too_much =
-                bytes.is_some_and(|bytes| total.saturating_sub(trimmed + segment.bytes) >= bytes);
+            remaining -= size(segment);
+            // A segment without records only takes space, so all later entries count against it.
+            let has_records = segment.end_offset > segment.base_offset;
+            let later = if has_records { remaining } else { total - trimmed - segment.bytes };
+            let too_much = bytes.is_some_and(|bytes| later >= bytes);
             let end = segment.last_index.next();
             if !(too_old || too_much) || end > committed_end {
                 break;
@@ -229,6 +253,7 @@ mod tests {
             base_offset: Offset::ZERO,
             end_offset: Offset::ZERO,
             bytes: 1,
+            record_bytes: 1,
             first_append_time: Timestamp::from_millis(*time),
             last_append_time: Timestamp::from_millis(*time),
             max_timestamp: Timestamp::MIN,

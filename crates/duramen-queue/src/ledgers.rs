@@ -28,6 +28,8 @@ pub struct Needed {
     pub record: Option<Offset>,
     /// The first record that is open.
     pub open_record: Option<Offset>,
+    /// The first record that is not examined.
+    pub backlog: Option<Offset>,
     /// The first entry with a copy or an error text of an open message.
     pub attachment: Option<LedgerEntry>,
     /// Size of all such copies and texts.
@@ -163,6 +165,7 @@ impl Ledgers {
         Needed {
             record: ledgers().map(|ledger| ledger.frontier).chain(open_record).min(),
             open_record,
+            backlog: self.frontier(),
             attachment: attached().filter_map(|it| it.oldest_entry()).min(),
             attachment_bytes: attached().map(|it| it.bytes).sum(),
             states_until: if has_states {

@@ -47,6 +47,7 @@ mod tests {
             base_offset: Offset::new(10 * at),
             end_offset: Offset::new(10 * at + 10),
             bytes: 1,
+            record_bytes: 1,
             first_append_time: Timestamp::EPOCH,
             last_append_time: Timestamp::EPOCH,
             max_timestamp: Timestamp::EPOCH,

@@ -139,7 +139,7 @@ fn plan(local: &ServingNode, id: TopicPartition, handle: Arc<OpenReplica>) -> Op
     let mut bound = targets.map(|target| target.index).max();
     let uploaded_end = tier.map_or(Offset::ZERO, |_| group.uploaded_end());
     if let Some(tier) = tier {
-        let target = group.trim_target(local_expiry, tier.local_retention_bytes);
+        let target = group.local_trim_target(local_expiry, tier.local_retention_bytes);
         bound = tiered::bound(group, bound, target.map(|it| it.index), first_offset, uploaded_end);
     }
     let bound = bound.or(group.is_ahead_of_time().then_some(LogIndex::ZERO))?;

@@ -63,11 +63,9 @@ impl Job {
         });
         // Segments that are partly uploaded do not count, so no byte counts twice.
         let bytes = config.retention_bytes.map(|bytes| {
-            let segments = group
-                .segments()
-                .into_iter()
-                .filter(|it| it.base_offset >= self.list.end && it.end_offset > it.base_offset);
-            bytes.saturating_sub(segments.map(|it| it.bytes).sum())
+            let segments =
+                group.segments().into_iter().filter(|it| it.base_offset >= self.list.end);
+            bytes.saturating_sub(segments.map(|it| it.record_bytes).sum())
         });
         let first_offset = self.local.first_offset(self.id).max(self.progress.log_start_offset);
         let mut keep =

@@ -19,6 +19,8 @@
 //!                      payload length (u32), payload CRC (u32)
 //! ```
 //! Flag 1: the segment is sealed. Flags 2 and 4: the base and the end boundary have a term.
+//! The flags above them are the size of the internal frames, which is a multiple of 8. Versions below
+//! feature level 14 ignore these bits and write zeros.
 //! The head CRC is CRC-32 over bytes 0..156 and the terms.
 
 use duramen_types::{LogIndex, Offset, Term, Timestamp};
@@ -40,6 +42,7 @@ const VERSION: u32 = 1;
 const SEALED: u32 = 1;
 const BASE_TERM: u32 = 2;
 const END_TERM: u32 = 4;
+const INTERNAL_BYTES: u32 = !7;
 
 /// The contents of an index file except for its sparse entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,6 +53,8 @@ pub(crate) struct IndexHead {
     pub(crate) generation: u64,
     /// The number of covered bytes of the segment. They were synced before the index was written.
     pub(crate) bytes: u64,
+    /// How many of them belong to frames without records.
+    pub(crate) internal_bytes: u64,
     /// Whether the segment was sealed at this length.
     pub(crate) sealed: bool,
     /// The boundary before the segment.
@@ -116,7 +121,8 @@ pub(crate) fn decode_entry(entries: &[u8], at: usize) -> Option<SparseEntry> {
 pub(crate) fn encode_head(head: &IndexHead) -> Vec<u8> {
     let flags = if head.sealed { SEALED } else { 0 }
         | if head.base.term.is_some() { BASE_TERM } else { 0 }
-        | if head.end.term.is_some() { END_TERM } else { 0 };
+        | if head.end.term.is_some() { END_TERM } else { 0 }
+        | u32::try_from(head.internal_bytes).unwrap_or(u32::MAX) & INTERNAL_BYTES;
     let term_count = u32::try_from(head.terms.len()).unwrap_or(u32::MAX);
     let mut out = Output::<INDEX_HEAD_BYTES>::new();
     out.put(MAGIC)
@@ -186,6 +192,7 @@ pub(crate) fn decode_head(bytes: &[u8]) -> Option<IndexHead> {
         id,
         generation,
         bytes,
+        internal_bytes: u64::from(flags & INTERNAL_BYTES),
         sealed: flags & SEALED != 0,
         base,
         end,

@@ -244,5 +244,7 @@ fn shorten(
             spacing.force_entry = false;
         }
     }
+    // The removed frames are not read. A figure that is too high only lets retention keep more.
+    short.internal_bytes = summary.internal_bytes.min(short.bytes);
     Ok(short)
 }

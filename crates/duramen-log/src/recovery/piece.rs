@@ -133,6 +133,7 @@ pub(super) fn summary_of(index: &IndexHead) -> Summary {
         base: index.base,
         end: index.end,
         bytes: index.bytes,
+        internal_bytes: index.internal_bytes,
         first_append_time: index.first_append_time,
         max_timestamp: index.max_timestamp,
         terms: index.terms.clone(),

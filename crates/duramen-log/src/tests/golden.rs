@@ -249,6 +249,7 @@ fn index_has_the_documented_layout() {
     );
     assert_eq!(decode_entry(&entries, 0), Some(entry));
     let head = IndexHead {
+        internal_bytes: 0,
         id: ID,
         generation: 8,
         bytes: 9,
@@ -290,7 +291,12 @@ fn index_has_the_documented_layout() {
         ],
     );
     assert_eq!(index::head_bytes(&bytes), Some(bytes.len() as u64));
-    assert_eq!(index::decode_head(&bytes), Some(head));
+    assert_eq!(index::decode_head(&bytes), Some(head.clone()));
+
+    let head = IndexHead { internal_bytes: 0x0102_0308, ..head };
+    let counted = index::encode_head(&head);
+    assert_eq!(counted[12..16], [bytes[12] | 8, 3, 2, 1]);
+    assert_eq!(index::decode_head(&counted), Some(head));
 }
 
 #[test]

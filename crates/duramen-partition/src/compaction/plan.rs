@@ -184,6 +184,7 @@ mod tests {
             base_offset: Offset::new(offset),
             end_offset: Offset::new(offset + 10),
             bytes: 1_000,
+            record_bytes: 1_000,
             first_append_time: Timestamp::from_millis(time),
             last_append_time: Timestamp::from_millis(time + 99),
             max_timestamp: Timestamp::MIN,

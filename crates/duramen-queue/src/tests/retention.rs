@@ -29,7 +29,10 @@ fn open_messages_and_their_errors_survive_repeated_trims() {
     queue.advance(60_000);
     assert_eq!(queue.work(9, Outcome::DONE), [1, 2, 3, 4]);
     assert_eq!((queue.ended(End::Trimmed), queue.ended(End::Expired)), (1, 1));
-    assert_eq!(queue.follower.needed(at(7)), Needed { record: Some(at(7)), ..Needed::default() });
+    assert_eq!(
+        queue.follower.needed(at(7)),
+        Needed { record: Some(at(7)), backlog: Some(at(7)), ..Needed::default() }
+    );
 }
 
 #[test]

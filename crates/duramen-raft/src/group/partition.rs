@@ -61,6 +61,16 @@ impl RaftGroup {
         self.partition().trim_target(expiry, bytes)
     }
 
+    /// See [`Partition::local_trim_target`].
+    #[must_use]
+    pub fn local_trim_target(
+        &self,
+        expiry: Option<Expiry>,
+        bytes: Option<u64>,
+    ) -> Option<TrimTarget> {
+        self.partition().local_trim_target(expiry, bytes)
+    }
+
     /// See [`Partition::trim_skipped`].
     pub fn trim_skipped(&self) {
         self.partition().trim_skipped(|index| self.replica.set_log_start_target(index));
