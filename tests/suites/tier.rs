@@ -29,5 +29,6 @@
 mod deletions;
 mod harness;
 mod kafka;
+mod queues;
 mod reads;
 mod uploads;

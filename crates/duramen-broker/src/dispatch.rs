@@ -34,7 +34,7 @@ impl Services for Dispatch {
                 biased;
                 () = features.retention.run(local) => {}
                 () = features.queues.run(local) => {}
-                () = Box::pin(features.tier.run(local)) => {}
+                () = Box::pin(features.tier.run(local, &features.queues)) => {}
                 () = Box::pin(features.transactions.run(local)) => {}
                 () = features.admin.run(local) => {}
                 () = Box::pin(features.tier.measure(local)) => {}

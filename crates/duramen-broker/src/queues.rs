@@ -6,6 +6,7 @@ mod admin;
 mod admitted;
 mod background;
 mod backlog;
+pub(crate) mod carry;
 mod consumers;
 mod format;
 mod history;

@@ -3,6 +3,7 @@
 mod bucket;
 mod cleanup;
 mod deleted_topics;
+mod expiry;
 mod job;
 mod report;
 mod schedule;
@@ -22,6 +23,7 @@ use crate::access::serving_node::ServingNode;
 use crate::cold::{Cold, TierError};
 use crate::error::BrokerError;
 use crate::options::TierOptions;
+use crate::queues::Queues;
 
 /// Moves the records of the partitions that this node leads to the object store.
 #[derive(Debug)]
@@ -58,12 +60,12 @@ impl Tier {
     }
 
     /// Uploads and deletes. Never returns.
-    pub(crate) async fn run(&self, local: &Arc<ServingNode>) {
+    pub(crate) async fn run(&self, local: &Arc<ServingNode>, queues: &Queues) {
         let Some(bucket) = &self.bucket else { return std::future::pending().await };
         tokio::join!(
             Box::pin(bucket.register(local)),
-            Box::pin(schedule::run(bucket, local, schedule::Lane::Upload)),
-            Box::pin(schedule::run(bucket, local, schedule::Lane::Cleanup)),
+            Box::pin(schedule::run(bucket, local, queues, schedule::Lane::Upload)),
+            Box::pin(schedule::run(bucket, local, queues, schedule::Lane::Cleanup)),
             Box::pin(deleted_topics::run(bucket, local)),
         );
     }

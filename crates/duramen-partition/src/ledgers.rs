@@ -131,28 +131,24 @@ impl<R: ReplicatedLog> Partition<'_, R> {
         unless_trimmed(self.replica.log().log_start_at(target).map(|start| Some(start.base_offset)))
     }
 
-    /// Shortens a trim for the sake of queues. Returns `None` if no segment can be trimmed.
+    /// Shortens a trim for the sake of queues, which can read the records before `tier_end` from the
+    /// tier. Returns `None` if no segment can be trimmed.
     #[must_use]
-    pub fn limit_trim(&self, target: TrimTarget, hold: Hold) -> Option<QueueTrim> {
-        self.limit_tiered_trim(target, hold, false)
-    }
-
-    /// Like [`Self::limit_trim`]. If the tier keeps the backlog, only open messages hold segments.
-    #[must_use]
-    pub fn limit_tiered_trim(
+    pub fn limit_trim(
         &self,
         target: TrimTarget,
         hold: Hold,
-        keeps_backlog: bool,
+        tier_end: Offset,
     ) -> Option<QueueTrim> {
-        let log_start = self.replica.log().start().base_offset;
+        let log_start = self.replica.log().start().base_offset.max(tier_end);
         let stable = self.replica.progress().last_stable_offset;
         let (needed, open) = self.with_ledgers(|it| (it.needed(log_start), it.open_messages()));
         let mut segments = self.replica.log().segments();
         // A queue can neither examine nor copy the records of an open transaction.
         segments.retain(|segment| needed.record.is_none() || segment.end_offset <= stable);
-        let record = if keeps_backlog { needed.open_record } else { needed.record };
-        let trim = limit_trim(&segments, target, Needed { record, ..needed }, hold)?;
+        let record = needed.record.map(|first| first.max(tier_end));
+        let backlog = needed.backlog.map(|first| first.max(tier_end));
+        let trim = limit_trim(&segments, target, Needed { record, backlog, ..needed }, hold)?;
         // Each trim writes all ledgers twice, so it must free something in return.
         (trim.target.bytes >= 8 * open as u64).then_some(trim)
     }

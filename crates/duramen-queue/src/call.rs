@@ -48,7 +48,7 @@ pub enum Call {
     StartJob(Box<Job>),
     /// Stops the current job. Returns [`Reply::Summary`].
     StopJob,
-    /// Prepares a trim of the log. Returns [`Reply::Carried`].
+    /// Prepares the deletion of records. Returns [`Reply::Carried`].
     Carry(Carry),
     /// Like [`Call::Take`] or [`Call::Watch`]. This and all later calls need feature level 9.
     Demand(Demand),
@@ -86,6 +86,9 @@ pub enum Call {
     Unschedule(Offset),
     /// Counts those of the waiting messages that are deferred. Returns [`Reply::Counted`].
     CountDeferred,
+    /// Prepares a trim whose records stay in the tier. It may copy records from the given offset on.
+    /// Only the leader itself makes this call. Returns [`Reply::Carried`].
+    Offload(Carry, Offset),
 }
 
 /// The result of a call.

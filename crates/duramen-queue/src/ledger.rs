@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::duplicate_marks::DuplicateMarks;
 use crate::format::{
-    AttachmentKind, End, Job, LedgerChange, Message, Origin, Place, Run, State, WorkerId,
+    AttachmentKind, DeadCause, End, Job, LedgerChange, Message, Origin, Place, Run, State, WorkerId,
 };
 use crate::limits::SESSION_WEIGHT;
 use crate::offset_map::OffsetMap;
@@ -110,6 +110,18 @@ impl Ledger {
             .chain(self.attachments.snapshot())
             .chain(self.sessions.snapshot())
             .chain(self.marks.blocks().map(LedgerChange::Mark))
+    }
+}
+
+impl Message {
+    /// Whether the message may stay open long after its neighbors, so that a copy is worthwhile.
+    pub(crate) const fn is_set_aside(&self) -> bool {
+        self.failures > 0 || !matches!(self.state, State::Ready | State::Leased { .. })
+    }
+
+    /// Whether the message is a dead letter whose record cannot be copied.
+    pub(crate) const fn is_too_large(&self) -> bool {
+        matches!(self.state, State::Dead { cause: DeadCause::TooLarge, .. })
     }
 }
 

@@ -1,13 +1,16 @@
 //! The replicated state of all queues in one partition. It depends only on the ledger entries.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use duramen_env::planted::{Planted, is_planted};
 use duramen_types::{LedgerEntry, LedgerId, MetadataIndex, Offset};
 
 use crate::error::DecodeError;
-use crate::format::{self, AttachmentKind, Change, Encoder, LedgerChange, Place, RouteChange};
+use crate::format::{
+    self, AttachmentKind, Change, Encoder, LedgerChange, Message, Place, RouteChange,
+};
 use crate::ledger::Ledger;
 use crate::limits;
 use crate::outbox::Outbox;
@@ -183,12 +186,36 @@ impl Ledgers {
         self.ledgers.values().map(|it| it.frontier).min()
     }
 
-    /// The first open message from `start` on, and before `end`, that has no copy of its record.
+    /// The first open message among some offsets that needs its record and has no copy of it.
     #[must_use]
-    pub fn first_uncopied(&self, start: Offset, end: Offset) -> Option<Offset> {
+    pub fn first_uncopied(&self, offsets: Range<Offset>) -> Option<Offset> {
+        self.find_uncopied(&offsets, |_| true)
+    }
+
+    /// The first of these that is delayed, deferred or dead, or has failed.
+    #[must_use]
+    pub fn first_set_aside(&self, offsets: Range<Offset>) -> Option<Offset> {
+        self.find_uncopied(&offsets, Message::is_set_aside)
+    }
+
+    /// The first of the others, which only wait for their turn or for their first worker.
+    #[must_use]
+    pub fn first_in_line(&self, offsets: Range<Offset>) -> Option<Offset> {
+        self.find_uncopied(&offsets, |message| !message.is_set_aside())
+    }
+
+    /// Size of the copies and error texts of all open messages.
+    #[must_use]
+    pub fn attached_bytes(&self) -> u64 {
+        self.ledgers.values().map(|it| it.attachments.bytes).sum()
+    }
+
+    fn find_uncopied(&self, offsets: &Range<Offset>, test: fn(&Message) -> bool) -> Option<Offset> {
         let firsts = self.ledgers.values().filter_map(|ledger| {
-            let open = ledger.messages.starting_at(start).map(|(offset, _)| offset);
-            open.take_while(|it| *it < end)
+            let open = ledger.messages.starting_at(offsets.start);
+            let open = open.take_while(|(offset, _)| *offset < offsets.end);
+            open.filter(|(_, message)| test(message) && !message.is_too_large())
+                .map(|(offset, _)| offset)
                 .find(|it| ledger.attachments.entry(*it, AttachmentKind::Record).is_none())
         });
         firsts.min()

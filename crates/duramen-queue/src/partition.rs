@@ -47,6 +47,11 @@ pub trait Partition {
         true
     }
 
+    /// Whether the disks have room for further copies of records that the tier has.
+    fn has_room_for_copies(&self) -> bool {
+        true
+    }
+
     /// Finds the first record that was appended at a time or later, if only the tier has it. Does not
     /// wait for the tier.
     fn find_cold(&self, _time: Timestamp) -> Poll<Option<Offset>> {
@@ -77,8 +82,8 @@ pub trait Partition {
     /// Makes the caller of a call the sponsor of the job that the call has started.
     fn sponsor_job(&self, ledger: LedgerId, ticket: Ticket);
 
-    /// Returns how long the next copy of a dead letter must wait for its sponsor's quota, or `None`
-    /// if the sponsor may not write to the topic.
+    /// Returns how long the next copy of a dead letter must wait for its sponsor's quota or for disk
+    /// space, or `None` if the sponsor may not write to the topic.
     fn copy_delay(&self, sponsor: Sponsor<'_>, topic: &str) -> Option<Duration>;
 
     /// Counts a copy against its sponsor's quota.

@@ -82,8 +82,6 @@ pub(crate) struct Queue {
     copy_due: Duration,
     /// A client has deleted the records before this offset.
     first_offset: Offset,
-    /// Open messages from here on may have their record only in the tier.
-    uncopied: Option<Offset>,
 }
 
 /// Why a call failed.
@@ -117,7 +115,6 @@ impl Queue {
             job_due: now.monotonic,
             copy_due: now.monotonic,
             first_offset: Offset::ZERO,
-            uncopied: Some(Offset::ZERO),
         }
     }
 
@@ -240,6 +237,7 @@ impl Queue {
                 Reply::Summary(self.summary(round)?)
             }
             Call::Carry(carry) => Reply::Carried(self.carry(round, carry)?),
+            Call::Offload(carry, first) => Reply::Carried(self.offload(round, carry, first)?),
         }))
     }
 
@@ -274,9 +272,6 @@ impl Queue {
         self.skip_trimmed(round);
         self.end_deleted(round);
         round.awaits_tier = false;
-        if !self.copy_inherited(round)? {
-            return Ok(Some(round.now.monotonic + limits::COLD_INTERVAL));
-        }
         self.expire_leases(round);
         self.expire_locks(round);
         self.copy_dead_letters(round)?;
@@ -391,24 +386,15 @@ impl Queue {
         self.index.ready.forget(offset);
         self.first_times.remove(offset);
         self.series.remove(offset);
-        if offset < round.cold_end {
-            round.draft.contents.attachments.remove(&(self.id, offset, AttachmentKind::Record));
-        }
         self.write(round, LedgerChange::End(Run::one(offset), end));
     }
 
-    /// Reads the record of a message from its copy, or from its place in the log.
+    /// Reads the record of a message from its copy, or from its place in the log. The caller has
+    /// checked [`Self::can_read`].
     fn record(&self, round: &mut Round<'_>, offset: Offset) -> Result<Found, ReadError> {
         match self.attachment(round, offset, AttachmentKind::Record)? {
             Some(Attachment::Record(stored)) => Ok(Found::Record(stored)),
             _ if offset < round.cold_end && self.is_too_large(offset) => Ok(Found::TooLarge),
-            // A redrive has erased the cause. Every other open message in the tier has a copy.
-            _ if (round.offsets.start..round.cold_end).contains(&offset)
-                && self.message(offset).is_some_and(|it| it.redrives > 0)
-                && !round.partition.is_loaded(offset) =>
-            {
-                Ok(Found::TooLarge)
-            }
             _ => round.records.record(round.partition, offset),
         }
     }

@@ -132,6 +132,12 @@ impl Records {
         Ok(self.cached_record(offset)?.unwrap_or(Found::Trimmed))
     }
 
+    /// Whether [`Self::record`] finds an offset without reading the log.
+    pub(crate) fn contains(&self, offset: Offset) -> bool {
+        let last = self.batches.range(..=offset).next_back();
+        last.is_some_and(|(_, it)| offset < it.value.batch.header().next_offset())
+    }
+
     /// Returns the end of the empty batch in which [`Self::record`] has just found an offset.
     pub(crate) fn empty_until(&self, offset: Offset) -> Option<Offset> {
         let header = self.batches.range(..=offset).next_back()?.1.value.batch.header();

@@ -56,11 +56,14 @@ pub(crate) struct Draft {
 }
 
 impl Round<'_> {
-    /// Whether a record can be read without waiting for the tier.
+    /// Whether a record can be read next. Otherwise, starts to load it from the tier.
+    pub(crate) fn can_read(&self, offset: Offset) -> bool {
+        offset >= self.cold_end || self.records.contains(offset) || self.partition.is_loaded(offset)
+    }
+
+    /// Like [`Self::can_read`]. After a miss, the current queue awaits the tier.
     pub(crate) fn is_loaded(&mut self, offset: Offset) -> bool {
-        let is_loaded = offset >= self.cold_end
-            || offset < self.offsets.start
-            || self.partition.is_loaded(offset);
+        let is_loaded = self.can_read(offset);
         self.awaits_tier |= !is_loaded;
         is_loaded
     }

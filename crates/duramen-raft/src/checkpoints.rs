@@ -145,6 +145,7 @@ mod tests {
     /// Segments with ten entries each.
     fn segments(numbers: std::ops::Range<u64>, bytes: u64) -> Vec<SegmentInfo> {
         let segment = |number| SegmentInfo {
+            record_bytes: 0,
             first_index: LogIndex::new(number * 10),
             last_index: LogIndex::new(number * 10 + 9),
             base_offset: Offset::ZERO,

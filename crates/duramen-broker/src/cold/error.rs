@@ -26,6 +26,10 @@ pub enum TierError {
     NotListed(Offset),
     #[error("the records are still being loaded")]
     Loading,
+    #[error(
+        "old objects stay for the open message at offset {0}, which could not be copied to the disks: process or drop old dead letters and delayed messages"
+    )]
+    HeldByMessage(Offset),
 }
 
 impl TierError {

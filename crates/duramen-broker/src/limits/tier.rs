@@ -34,3 +34,12 @@ pub const TIER_JOBS_MAX: usize = 8;
 
 /// The uploads of a node hold the bytes of this many full objects, mostly in mapped segments.
 pub const TIER_OBJECTS_IN_FLIGHT: u64 = 3;
+
+/// Above this size of a partition's copies, its queues copy no further record that the tier has.
+pub const TIER_COPIES_BYTES_MAX: u64 = 64 << 20;
+
+/// The free space above the reserve that such copies leave to producers.
+pub const TIER_COPY_HEADROOM_BYTES: u64 = 64 << 20;
+
+/// Offsets that one attempt to copy messages from the tier covers, so that it usually takes one round.
+pub const TIER_COPY_STEP_RECORDS: u64 = 10_000;

@@ -15,6 +15,13 @@ use crate::cold::{Loaded, TierError};
 const READ_BYTES: u64 = 64 << 10;
 
 impl View {
+    /// Whether a record has left the disk, and is neither expired nor deleted.
+    pub(super) fn is_only_in_tier(&self, offset: Offset) -> bool {
+        let tier_start = self.group.progress().borrow().tier_start_offset;
+        self.group.has_left_disk(offset)
+            && offset >= tier_start.max(self.local.first_offset(self.id))
+    }
+
     /// Returns the block with an offset if it is loaded, and keeps it for the rest of the round.
     pub(super) fn cold_block(&self, offset: Offset) -> Option<Loaded> {
         let mut block = lock(&self.block);

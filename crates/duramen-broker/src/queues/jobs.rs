@@ -217,7 +217,9 @@ async fn count(
     }
     let mut selection = request.selection(source);
     loop {
-        let Reply::Counted(part) = open.call(source, Call::Count(selection.clone())).await? else {
+        let Reply::Counted(part) =
+            open.call_examined(source, Call::Count(selection.clone())).await?
+        else {
             return Err(BrokerError::UnexpectedAnswer);
         };
         all.selected = all.selected.saturating_add(part.selected);

@@ -49,7 +49,8 @@ pub(crate) fn authorize_queue_call(
         | Call::StopJob
         | Call::Purge(_)
         | Call::Skip(_)
-        | Call::Carry(_) => Operation::Alter,
+        | Call::Carry(_)
+        | Call::Offload(..) => Operation::Alter,
     };
     // The calling node has audited an admitted change once for all partitions.
     if !local.guard.allows(caller, operation, queue) {

@@ -31,7 +31,7 @@ impl Queues {
             return Err(QueueError::UnknownLedger.into());
         }
         let recalling = Box::pin(async {
-            let reply = open.call(&source, Call::Recall(offsets, lock)).await?;
+            let reply = open.call_examined(&source, Call::Recall(offsets, lock)).await?;
             Received::charged(source, reply, account).await
         });
         session.read(recalling, Received::bytes).await?.ok_or(BrokerError::ShuttingDown)

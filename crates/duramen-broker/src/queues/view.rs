@@ -23,6 +23,7 @@ use duramen_types::{
 use tokio::time::Instant;
 
 use super::Queues;
+use super::carry::has_room_for_copies;
 use super::shared::NextStarts;
 use crate::access::authorize::{Caller, Operation, Resource};
 use crate::access::serving_node::ServingNode;
@@ -152,9 +153,7 @@ impl Partition for View {
 
     fn read(&self, offset: Offset) -> Result<Vec<StoredBatches>, ReadError> {
         let read = self.group.read_for_queue(offset);
-        if self.group.has_left_disk(offset)
-            && offset >= self.offsets().start.max(self.local.first_offset(self.id))
-        {
+        if self.is_only_in_tier(offset) {
             return self.read_cold(offset);
         }
         self.checked(read)
@@ -162,12 +161,15 @@ impl Partition for View {
 
     fn cold_end(&self) -> Offset {
         let now = *self.group.progress().borrow();
-        let local_start = now.is_cold(now.log_start_offset).then_some(now.local_start_offset);
-        self.next_starts.local.get().max(local_start.unwrap_or_default())
+        self.next_starts.local.get().max(now.local_start_offset).min(now.tier_end_offset)
     }
 
     fn is_loaded(&self, offset: Offset) -> bool {
-        !self.group.has_left_disk(offset) || self.cold_block(offset).is_some()
+        !self.is_only_in_tier(offset) || self.cold_block(offset).is_some()
+    }
+
+    fn has_room_for_copies(&self) -> bool {
+        has_room_for_copies(&self.local, &self.group)
     }
 
     fn find_cold(&self, time: Timestamp) -> Poll<Option<Offset>> {
@@ -211,6 +213,10 @@ impl Partition for View {
     }
 
     fn copy_delay(&self, sponsor: Sponsor<'_>, topic: &str) -> Option<Duration> {
+        // The copy passes through this partition's log, and must not use up the reserve.
+        if !self.local.host.may_lead_records(&self.group) {
+            return Some(Duration::MAX);
+        }
         let caller = self.caller_of(sponsor);
         if let Sponsor::Owner(name) = sponsor {
             // The dispatcher may still have the topic of the previous owner.

@@ -2,7 +2,6 @@
 
 use duramen_env::planted::{Planted, is_planted};
 use duramen_log::SegmentInfo;
-use duramen_queue::Ledgers;
 use duramen_raft::RaftGroup;
 use duramen_types::{LogIndex, Offset};
 
@@ -20,10 +19,21 @@ pub(super) fn bound(
         return Some(any);
     }
     let segments = group.segments();
-    let backlog = group.with_ledgers(Ledgers::frontier).map(|it| it.max(first_offset));
-    let expired =
-        total.and_then(|total| before(&segments, total, backlog.unwrap_or(Offset::new(u64::MAX))));
-    before(&segments, any, uploaded_end).max(expired)
+    let uploaded = before(&segments, any, uploaded_end);
+    let Some(total) = total.filter(|total| Some(*total) > uploaded) else { return uploaded };
+    // Later records exceed the total retention, so it keeps no object either.
+    uploaded.max(before(&segments, total, first_needed(group, first_offset)))
+}
+
+/// Returns the first record that a queue needs, unless its message can be copied from the disk.
+fn first_needed(group: &RaftGroup, first_offset: Offset) -> Offset {
+    let progress = *group.progress().borrow();
+    let start = first_offset.max(progress.log_start_offset);
+    group.with_ledgers(|ledgers| {
+        let backlog = ledgers.frontier().unwrap_or(Offset::new(u64::MAX)).max(start);
+        let cold = ledgers.first_uncopied(start..progress.local_start_offset.min(backlog));
+        cold.or_else(|| ledgers.first_in_line(start..backlog)).unwrap_or(backlog)
+    })
 }
 
 /// Returns the end of the last segment that lies before an index and before an offset.

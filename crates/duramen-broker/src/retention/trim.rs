@@ -13,11 +13,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use duramen_log::SegmentInfo;
-use duramen_metadata::{Queue, TierConfig};
+use duramen_metadata::TierConfig;
 use duramen_node::{OpenReplica, Scan, with_causes};
-use duramen_queue::{Call, Carry, Ledgers, Reply};
-use duramen_raft::{DiskRoom, Expiry, Hold, ProposeError, QueueTrim, RaftGroup, TrimTarget};
-use duramen_types::{LedgerId, LogIndex, MetadataIndex, Offset, Term, TopicPartition};
+use duramen_queue::Ledgers;
+use duramen_raft::{DiskRoom, Expiry, Hold, ProposeError, QueueTrim, TrimTarget};
+use duramen_types::{LogIndex, MetadataIndex, Offset, Term, TopicPartition};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::time::Instant;
@@ -27,7 +27,7 @@ use crate::access::serving_node::ServingNode;
 use crate::deletion::{Confirmed, Deletion as _, Trim, confirm};
 use crate::error::BrokerError;
 use crate::queues::Queues;
-use crate::queues::shared::ReplicaQueues;
+use crate::queues::carry::{CarryError, LedQueues, may_copy, queues_of};
 use crate::{limits, metrics};
 
 /// Why a trim that is due was not made.
@@ -35,10 +35,8 @@ use crate::{limits, metrics};
 enum TrimError {
     #[error("could not confirm the settings with the leader of the metadata")]
     Confirm(#[source] BrokerError),
-    #[error("could not catch up with the metadata of the queues")]
-    CatchUp(#[source] duramen_node::MetadataError),
-    #[error("could not copy the open messages of the queue {queue:?} forward")]
-    Carry { queue: String, source: BrokerError },
+    #[error(transparent)]
+    Carry(#[from] CarryError),
     #[error("could not commit the new log start")]
     Commit(#[source] ProposeError),
     #[error("could not trim in time")]
@@ -155,7 +153,8 @@ fn local_trim(local: &ServingNode, trim: &Trim) -> Option<TrimTarget> {
     }
     let group = &trim.handle.group;
     let read = || {
-        let limited = group.limit_trim(trim.target(), Hold { bytes: u64::MAX, may_copy: false });
+        let hold = Hold { bytes: u64::MAX, may_copy: false };
+        let limited = group.limit_trim(trim.target(), hold, trim.uploaded_end);
         (limited, group.with_ledgers(Ledgers::metadata_index))
     };
     // The entries that ended the last open messages of a segment could still be truncated.
@@ -173,23 +172,10 @@ fn replicated_trim(local: &ServingNode, trim: &Trim) -> Option<(QueueTrim, Term)
         // This deletes nothing. The entry has a correct append time, so retention by time resumes.
         return Some((QueueTrim::default(), term));
     }
-    let hold = Hold { bytes: trim.config.hold_bytes, may_copy: may_copy(local, group) };
-    if trim.tier.is_some() {
-        return Some((group.limit_tiered_trim(trim.target(), Hold { bytes: 0, ..hold })?, term));
-    }
-    Some((group.limit_trim(trim.target(), hold)?, term))
-}
-
-/// Whether the disks have room for copies of the partition's open messages.
-fn may_copy(local: &ServingNode, group: &RaftGroup) -> bool {
-    local.host.may_lead_records(group)
-        || (local.host.disk_room() != DiskRoom::Exhausted
-            && group.with_ledgers(Ledgers::copied_messages) <= limits::FEW_OPEN_MESSAGES)
-}
-
-fn queues_of(local: &ServingNode, id: TopicPartition) -> Vec<(LedgerId, Arc<Queue>)> {
-    let state = local.metadata().state();
-    state.queues().of_topic(id.topic).map(|(ledger, queue)| (ledger, Arc::clone(queue))).collect()
+    // The bound of a tiered partition spares its backlog.
+    let bytes = if trim.tier.is_some() { 0 } else { trim.config.hold_bytes };
+    let hold = Hold { bytes, may_copy: may_copy(local, group) };
+    Some((group.limit_trim(trim.target(), hold, trim.uploaded_end)?, term))
 }
 
 /// Returns the new log start after the segments whose records were all deleted by clients. A record
@@ -232,7 +218,13 @@ async fn execute(
     let Some((QueueTrim { target, carry }, term)) = replicated_trim(local, trim) else {
         return Ok(());
     };
-    prepare_queues(queues, local, trim, carry, term).await?;
+    let group = &trim.handle.group;
+    let queues = LedQueues { queues, local, id, handle: &trim.handle, term };
+    if trim.tier.is_some() && carry.start_offset <= group.uploaded_end() {
+        queues.prepare_offload(carry, group.local_start_offset()).await?;
+    } else {
+        queues.prepare_deletion(carry).await?;
+    }
     // The copies may have taken long. If the retention was raised meanwhile, the records stay.
     if trim.has_lost_uploads() || !trim.is_allowed(&local.metadata().state()) {
         return Ok(());
@@ -242,51 +234,6 @@ async fn execute(
         tracing::info!(partition = %id, "corrected an append time that was in the future");
     } else {
         tracing::info!(partition = %id, bytes = target.bytes, "retention trims the log");
-    }
-    Ok(())
-}
-
-/// Returns when no queue of the partition needs anything before the new log start. The queues skip
-/// the records before it that they have not examined, unless the tier has them.
-async fn prepare_queues(
-    queues: &Queues,
-    local: &Arc<ServingNode>,
-    trim: &Confirmed<Trim>,
-    carry: Carry,
-    term: Term,
-) -> Result<(), TrimError> {
-    let group = &trim.handle.group;
-    let next_starts = ReplicaQueues::of(&trim.handle).next_starts(term);
-    if trim.tier.is_some() && carry.start_offset <= group.uploaded_end() {
-        // From now on, the queues copy the earlier records that they open.
-        next_starts.local.raise(carry.start_offset);
-    } else {
-        // A queue that is created from now on begins after the new start.
-        next_starts.log.raise(carry.start_offset);
-    }
-    let known = group.with_ledgers(Ledgers::metadata_index);
-    local.metadata().wait_for(known).await.map_err(TrimError::CatchUp)?;
-    let had_room = may_copy(local, group);
-    for (ledger, queue) in queues_of(local, trim.id) {
-        let failed = |source| TrimError::Carry { queue: queue.name.clone(), source };
-        let mut next = Some(carry.from);
-        while let Some(from) = next {
-            if group.serving_term() != Some(term) {
-                return Err(failed(BrokerError::NoLeader));
-            }
-            if had_room && !may_copy(local, group) {
-                return Err(failed(BrokerError::DiskFull));
-            }
-            let call = Call::Carry(Carry { from, ..carry });
-            next = match queues
-                .call_dispatcher(local, None, trim.id, ledger, call)
-                .await
-                .map_err(failed)?
-            {
-                Reply::Carried(next) => next,
-                _ => return Err(failed(BrokerError::UnexpectedAnswer)),
-            };
-        }
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Drops expired objects from a partition's list, and deletes the objects that no list needs.
+//! Deletes the objects that no list needs.
 //!
 //! Only the partition's own folder is listed. So adopted objects, and those from before a recovery,
 //! are never deleted.
@@ -6,28 +6,22 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use duramen_queue::Ledgers;
-use duramen_raft::Expiry;
-use duramen_raft::tier::{Change, Item, Keep, Name, Retired};
-use duramen_types::{LedgerId, Offset};
+use duramen_raft::tier::{Change, Name, Retired};
 use tokio::time::{Instant, timeout};
 
 use super::job::{Job, commit, notes};
 use crate::cold::{TierError, requests};
-use crate::deletion::{TierTrim, confirm};
 use crate::error::BrokerError;
 use crate::limits;
+use crate::queues::Queues;
 
 impl Job {
     pub(super) fn has_cleanup(&self) -> bool {
-        self.is_switched_off()
-            || self.due_expiry().is_some()
-            || self.due_deletion().is_some()
-            || self.is_sweep_due()
+        self.has_objects_to_drop() || self.due_deletion().is_some() || self.is_sweep_due()
     }
 
-    pub(super) async fn clean_up(&self) -> Result<(), BrokerError> {
-        let dropped = timeout(limits::RETENTION_TIMEOUT, Box::pin(self.drop_objects())).await;
+    pub(super) async fn clean_up(&self, queues: &Queues) -> Result<(), BrokerError> {
+        let dropped = timeout(limits::RETENTION_TIMEOUT, Box::pin(self.drop_objects(queues))).await;
         if let Some(retired) = self.due_deletion() {
             let test = |key: &str| Name::parse(key).is_some_and(|name| retired.contains(&name));
             let keys = requests::keys(self.bucket.store(), &self.owner().prefix(), &test).await?;
@@ -42,69 +36,6 @@ impl Job {
             }
         }
         dropped.unwrap_or(Err(BrokerError::UnknownOutcome))
-    }
-
-    fn is_switched_off(&self) -> bool {
-        self.config.is_none() && self.list.end > Offset::ZERO
-    }
-
-    fn ledgers(&self) -> Vec<LedgerId> {
-        self.local.metadata().state().queues().of_topic(self.id.topic).map(|it| it.0).collect()
-    }
-
-    /// Returns what retention keeps, if that excludes the oldest object. The tier's start never passes
-    /// the local one, so the log can always be trimmed up to the tier's end.
-    fn due_expiry(&self) -> Option<Keep> {
-        let (oldest, config, group) = (self.list.oldest?, self.topic.config(), &self.handle.group);
-        let expiry = self.local.host.time().confirmed().zip(config.retention_ms);
-        let expiry = expiry.map(|(now, ms)| Expiry {
-            now,
-            before: now.saturating_add_millis(-i64::try_from(ms).unwrap_or(i64::MAX)),
-        });
-        // Segments that are partly uploaded do not count, so no byte counts twice.
-        let bytes = config.retention_bytes.map(|bytes| {
-            let segments =
-                group.segments().into_iter().filter(|it| it.base_offset >= self.list.end);
-            bytes.saturating_sub(segments.map(|it| it.record_bytes).sum())
-        });
-        let first_offset = self.local.first_offset(self.id).max(self.progress.log_start_offset);
-        let mut keep =
-            Keep { expiry, bytes, first_offset, needed: self.progress.local_start_offset };
-        let (frontier, known) = group.with_ledgers(|it| (it.frontier(), it.metadata_index()));
-        keep.needed = keep.needed.min(frontier.unwrap_or(keep.needed).max(first_offset));
-        if self.list.keeps(&oldest, &keep) || self.ledgers().iter().any(|it| it.get() > known.get())
-        {
-            return None;
-        }
-        let open = group.with_ledgers(|it: &Ledgers| it.first_uncopied(first_offset, keep.needed));
-        keep.needed = open.unwrap_or(keep.needed);
-        (!self.list.keeps(&oldest, &keep)).then_some(keep)
-    }
-
-    async fn drop_objects(&self) -> Result<(), BrokerError> {
-        let (list, queues) = (&*self.list, self.ledgers());
-        let change = if self.is_switched_off() {
-            Change::Clear(list.generation)
-        } else {
-            let Some(keep) = self.due_expiry() else { return Ok(()) };
-            let is_kept = |item: &Item| list.keeps(item, &keep);
-            let first = self.bucket.cold.find_object(list, Offset::ZERO, &is_kept).await?;
-            match first {
-                Some(first) => Change::Expire(list.generation, Box::new(first)),
-                None => Change::ExpireAll(list.generation, list.end),
-            }
-        };
-        let trim = TierTrim {
-            topic: self.id.topic,
-            config: self.topic.config(),
-            is_tiered: self.config.is_some(),
-            queues,
-            change,
-        };
-        for trim in confirm(&self.local, vec![trim]).await? {
-            trim.commit(&self.handle.group, self.term).await?;
-        }
-        Ok(())
     }
 
     fn due_deletion(&self) -> Option<Retired> {

@@ -15,6 +15,7 @@ use super::job::{Job, notes};
 use crate::access::serving_node::ServingNode;
 use crate::error::BrokerError;
 use crate::limits;
+use crate::queues::Queues;
 
 const AGE_STEP_SECONDS: u64 = 30;
 
@@ -25,7 +26,12 @@ pub(super) enum Lane {
 }
 
 /// Never returns. Finding no work needs no request, and wakes no partition.
-pub(super) async fn run(bucket: &Arc<Bucket>, local: &Arc<ServingNode>, lane: Lane) {
+pub(super) async fn run(
+    bucket: &Arc<Bucket>,
+    local: &Arc<ServingNode>,
+    queues: &Queues,
+    lane: Lane,
+) {
     let mut interval = tokio::time::interval(limits::TIER_INTERVAL);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let (mut scan, mut warned_at) = (Scan::default(), None::<Instant>);
@@ -71,7 +77,7 @@ pub(super) async fn run(bucket: &Arc<Bucket>, local: &Arc<ServingNode>, lane: La
         {
             let Some(job) = Job::open(bucket, local, id) else { continue };
             under_way.insert(id);
-            let task = local.env.tasks.critical("tier", execute(job, lane));
+            let task = local.env.tasks.critical("tier", execute(job, queues.clone(), lane));
             jobs.push(Box::pin(async move { (id, task.join().await.unwrap_or(Ok(false))) }));
         }
     }
@@ -88,10 +94,10 @@ fn take_next(waiting: &mut BTreeMap<TopicPartition, (u64, Instant)>) -> Option<T
 }
 
 /// Returns whether the partition may have more work at once.
-async fn execute(job: Job, lane: Lane) -> Result<bool, BrokerError> {
+async fn execute(job: Job, queues: Queues, lane: Lane) -> Result<bool, BrokerError> {
     let outcome = match lane {
         Lane::Upload => Box::pin(job.upload()).await,
-        Lane::Cleanup => Box::pin(job.clean_up()).await.map(|()| false),
+        Lane::Cleanup => Box::pin(job.clean_up(&queues)).await.map(|()| false),
     };
     notes(&job.handle).errors[lane as usize] = outcome.as_ref().err().map(BrokerError::describe);
     drop(job);

@@ -1,36 +1,77 @@
-//! Prepares a queue for a new log start. Open messages before it are copied into new entries.
-//! Records that the queue has not examined are skipped and counted, unless the tier has them.
+//! Prepares a queue for a new log start.
+//!
+//! Before records are deleted, their open messages are copied into new entries, and those that the
+//! queue has not examined are skipped and counted. If the tier keeps the records, only messages that
+//! are set aside get a copy, and only while there is room. They then need neither the store nor old
+//! objects.
 
 use duramen_env::planted::{Planted, is_planted};
 use duramen_types::Offset;
 
-use super::Queue;
+use super::{CallError, Queue};
 use crate::call::Carry;
-use crate::error::ReadError;
-use crate::format::{Attachment, AttachmentKind, End, LedgerChange};
+use crate::error::QueueError;
+use crate::format::{Attachment, AttachmentKind, End, LedgerChange, Message};
 use crate::records::Found;
 use crate::round::{Phase, Round};
 
 impl Queue {
-    /// Copies some of the messages. Returns where to continue.
+    /// Copies some of the messages whose records will be deleted. Returns where to continue.
     pub(super) fn carry(
         &mut self,
         round: &mut Round<'_>,
         carry: Carry,
-    ) -> Result<Option<Offset>, ReadError> {
-        if carry.start_offset > round.cold_end {
-            round.offsets.start =
-                round.offsets.start.max(carry.start_offset).min(round.offsets.end);
-        }
+    ) -> Result<Option<Offset>, CallError> {
+        round.offsets.start = round.offsets.start.max(carry.start_offset).min(round.offsets.end);
         self.skip_trimmed(round);
-        let offsets = self.ledger.messages.starting_at(carry.from).map(|(offset, _)| offset);
-        for offset in offsets.take_while(|offset| *offset < carry.start_offset) {
+        // A trim of the disks drops no object. The tier makes its own call before it does.
+        let drops_objects = carry.start_offset <= round.cold_end;
+        self.copy_forward(round, carry, |round, offset, _| {
+            if offset < round.cold_end && !drops_objects {
+                return Ok(false);
+            }
+            if !self.can_read(round, offset) {
+                return Err(QueueError::Examining(round.cold_end));
+            }
+            Ok(true)
+        })
+    }
+
+    /// Like [`Self::carry`], for records that stay in the tier. Makes no new copy before `first`, and
+    /// none after a record that is not loaded.
+    pub(super) fn offload(
+        &self,
+        round: &mut Round<'_>,
+        carry: Carry,
+        first: Offset,
+    ) -> Result<Option<Offset>, CallError> {
+        let has_room = round.partition.has_room_for_copies();
+        self.copy_forward(round, carry, |round, offset, message| {
+            let is_wanted = has_room && offset >= first && message.is_set_aside();
+            Ok(is_wanted && !round.awaits_tier && self.is_loaded(round, offset))
+        })
+    }
+
+    /// Renews the attachments before the new start. `wants_copy` decides for messages without a copy.
+    fn copy_forward(
+        &self,
+        round: &mut Round<'_>,
+        carry: Carry,
+        wants_copy: impl Fn(&mut Round<'_>, Offset, &Message) -> Result<bool, QueueError>,
+    ) -> Result<Option<Offset>, CallError> {
+        let open = self.ledger.messages.starting_at(carry.from);
+        for (offset, message) in open.take_while(|(offset, _)| *offset < carry.start_offset) {
             if !round.has_budget(Phase::Calls) {
                 return Ok(Some(offset));
             }
             round.spend(1);
             let entry = |kind| self.ledger.attachments.entry(offset, kind);
-            if entry(AttachmentKind::Record).is_none_or(|entry| entry < carry.start_entry) {
+            let is_copied = match entry(AttachmentKind::Record) {
+                // A worker may have changed the headers, so the tier cannot replace a copy.
+                Some(entry) => entry < carry.start_entry,
+                None => wants_copy(round, offset, message)?,
+            };
+            if is_copied {
                 match self.record(round, offset)? {
                     Found::Record(_) if is_planted(Planted::TrimWithoutCarry) => {}
                     Found::Record(it) => round.attach(self.id, offset, Attachment::Record(it)),

@@ -1,61 +1,57 @@
-//! Keeps a queue independent of the tier: each open message has its record on disk, in its original
-//! entry or as a copy. Only the backlog waits for the tier, and never within a round.
+//! Messages whose records are only in the tier. No round waits for the store: work that misses a
+//! record starts to load it, and is repeated in a later round.
 
 use duramen_types::Offset;
 
 use super::{CallError, Queue};
 use crate::call::Call;
-use crate::error::{QueueError, ReadError};
-use crate::format::{Attachment, AttachmentKind, DeadCause, State};
-use crate::records::Found;
-use crate::round::{Phase, Round};
+use crate::error::QueueError;
+use crate::format::AttachmentKind;
+use crate::round::Round;
 
 impl Queue {
     /// Returns the call in a form that needs no request, or rejects it until the tier has responded.
     pub(super) fn prepare_cold(
-        &mut self,
+        &self,
         round: &mut Round<'_>,
         call: Call,
     ) -> Result<Call, CallError> {
-        let mut is_ready = self.copy_inherited(round)?;
         if let Call::Explain(Some(offset)) = &call
             && *offset >= self.ledger.frontier
+            && !round.is_loaded(*offset)
         {
-            is_ready &= round.is_loaded(*offset);
+            return Err(QueueError::Examining(round.cold_end).into());
         }
         Ok(match call {
-            _ if !is_ready => return Err(QueueError::Examining(round.cold_end).into()),
             Call::Skip(to) => Call::Skip(round.locate_cold(to)?),
             Call::Reset { to, request } => Call::Reset { to: round.locate_cold(to)?, request },
             other => other,
         })
     }
 
-    /// Copies the records of open messages that only the tier has, as after a restore. Returns whether
-    /// all are copied.
-    pub(super) fn copy_inherited(&mut self, round: &mut Round<'_>) -> Result<bool, ReadError> {
-        while let Some(from) = self.uncopied {
-            let next = self.ledger.messages.starting_at(from.max(round.offsets.start)).next();
-            let next = next.map(|(offset, _)| offset).filter(|it| *it < round.cold_end);
-            if let Some(offset) = next
-                && self.ledger.attachments.entry(offset, AttachmentKind::Record).is_none()
-                && !self.is_too_large(offset)
-            {
-                if !round.has_budget(Phase::Prepare) || !round.is_loaded(offset) {
-                    return Ok(false);
-                }
-                if let Found::Record(stored) = self.record(round, offset)? {
-                    round.attach(self.id, offset, Attachment::Record(stored));
-                }
-            }
-            self.uncopied = next.map(Offset::next);
-        }
-        Ok(true)
+    /// Whether the record of a message can be read next. Otherwise, starts to load it.
+    pub(super) fn can_read(&self, round: &Round<'_>, offset: Offset) -> bool {
+        offset >= round.cold_end
+            || self.has_copy(round, offset)
+            || self.is_too_large(offset)
+            || round.can_read(offset)
     }
 
-    /// Whether a message is a dead letter whose record cannot be copied.
+    /// Like [`Self::can_read`]. After a miss, the queue awaits the tier.
+    pub(super) fn is_loaded(&self, round: &mut Round<'_>, offset: Offset) -> bool {
+        let is_loaded = self.can_read(round, offset);
+        round.awaits_tier |= !is_loaded;
+        is_loaded
+    }
+
+    /// Whether the ledger or this round's entry has a copy of a message's record.
+    pub(super) fn has_copy(&self, round: &Round<'_>, offset: Offset) -> bool {
+        let kind = AttachmentKind::Record;
+        self.ledger.attachments.entry(offset, kind).is_some()
+            || round.draft.contents.attachments.contains_key(&(self.id, offset, kind))
+    }
+
     pub(super) fn is_too_large(&self, offset: Offset) -> bool {
-        self.message(offset)
-            .is_some_and(|it| matches!(it.state, State::Dead { cause: DeadCause::TooLarge, .. }))
+        self.message(offset).is_some_and(|it| it.is_too_large())
     }
 }

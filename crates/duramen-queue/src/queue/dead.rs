@@ -66,6 +66,9 @@ impl Queue {
                 self.copy_due = round.now.monotonic + delay.min(COPY_RETRY);
                 break;
             }
+            if topic.is_some() && !self.can_read(round, offset) {
+                break;
+            }
             if let Some(topic) = topic.and_then(|name| round.partition.destination(name))
                 && let Found::Record(mut copy) = self.record(round, offset)?
             {
@@ -130,8 +133,15 @@ impl Queue {
     ) -> Result<Counted, CallError> {
         let filter = Filter::parse(&selection.filter)?;
         let mut counted = Counted::default();
+        let start = selection.offsets.start;
         while let Some((offset, message)) = self.next_dead_letter(&selection) {
             if !round.has_budget(Phase::Prepare) {
+                return Ok(Counted { next: Some(offset), ..counted });
+            }
+            if !filter.matches_all() && !self.can_read(round, offset) {
+                if offset == start {
+                    return Err(QueueError::Examining(round.cold_end).into());
+                }
                 return Ok(Counted { next: Some(offset), ..counted });
             }
             if self.matches(round, offset, &filter)? {
@@ -201,6 +211,10 @@ impl Queue {
                     self.job_due = now + delay.min(COPY_RETRY);
                     break;
                 }
+            }
+            let needs_record = needs_outbox || !filter.matches_all();
+            if needs_record && !self.can_read(round, offset) {
+                break;
             }
             if self.matches(round, offset, &filter)?
                 && matches!(message.state, State::Dead { at, .. } if at <= job.started_at)

@@ -29,7 +29,7 @@ impl Queue {
         let is_leased = matches!(message.state, State::Leased { .. });
         if is_leased && !headers.is_empty() {
             // The entry gets a copy of the whole record.
-            if !round.has_budget(Phase::Prepare) {
+            if !round.has_budget(Phase::Prepare) || !self.can_read(round, id.offset) {
                 return Ok(Settled::OutboxFull);
             }
             if !self.change_headers(round, id.offset, headers.into_iter().collect())? {
@@ -93,6 +93,9 @@ impl Queue {
                 }
             });
             let message = message.ok_or(QueueError::NotDeferred(offset))?;
+            if !self.can_read(round, offset) {
+                return Err(QueueError::Examining(round.cold_end).into());
+            }
             let mut record = self
                 .deliverable(round, offset, message)?
                 .ok_or(QueueError::NotDeferred(offset))?

@@ -6,7 +6,7 @@ use super::duplicates::Duplicates;
 use super::ready::Facts;
 use super::{CallError, Queue};
 use crate::error::{QueueError, ReadError};
-use crate::format::{Attachment, DeadCause, End, LedgerChange, Message, State, StoredRecord};
+use crate::format::{DeadCause, End, LedgerChange, Message, State, StoredRecord};
 use crate::partition::{Now, first_appended_since};
 use crate::policy::Start;
 use crate::records::Found;
@@ -96,9 +96,6 @@ impl Queue {
                 } else {
                     self.set(round, offset, message);
                 }
-                if offset < round.cold_end && self.message(offset).is_some() {
-                    round.attach(self.id, offset, Attachment::Record(stored));
-                }
             }
         }
         Ok(())
@@ -121,6 +118,9 @@ impl Queue {
             && let Some(from) = self.index.unread
         {
             let next = self.ledger.messages.starting_at(from).next().map(|(offset, _)| offset);
+            if next.is_some_and(|offset| !self.is_loaded(round, offset)) {
+                break;
+            }
             if let Some(offset) = next
                 && let Found::Record(stored) = self.record(round, offset)?
             {

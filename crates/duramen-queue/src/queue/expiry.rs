@@ -9,10 +9,10 @@ use duramen_types::{Offset, Timestamp};
 use super::Queue;
 use crate::error::ReadError;
 use crate::format::{DeadCause, End, Message, StoredRecord};
-use crate::headers;
 use crate::partition::Now;
 use crate::records::Found;
 use crate::round::{Phase, Round};
+use crate::{headers, limits};
 
 /// How long the message of a record may wait.
 #[derive(Clone, Copy, Debug, Default)]
@@ -58,6 +58,9 @@ impl Queue {
             if unexamined == Some(offset) && !is_known && !round.is_loaded(offset) {
                 break;
             }
+            if !is_known && !self.can_read(round, offset) {
+                break;
+            }
             let lifetime = self.read_front(round, offset)?;
             let is_over = self.is_over(offset, lifetime, round.now);
             match self.message(offset) {
@@ -90,6 +93,10 @@ impl Queue {
     pub(super) fn expiry_due(&self, round: &Round<'_>) -> Option<Duration> {
         if !self.policy.is_eager() {
             return None;
+        }
+        let oldest = self.index.ready.oldest().filter(|offset| *offset < round.cold_end);
+        if oldest.is_some() && oldest != self.front.map(|(front, _)| front) {
+            return Some(round.now.monotonic + limits::COLD_INTERVAL);
         }
         let end = self.front.and_then(|(_, it)| it.end).filter(|end| *end >= round.now.reached);
         end.map(|end| round.now.check_at(end)).into_iter().chain(self.promotion_due(round)).min()

@@ -71,7 +71,7 @@ impl Queue {
         message: Message,
     ) -> Result<Explanation, ReadError> {
         let Peeked { status, time, worker, cause, error, .. } =
-            self.peeked(round, offset, message)?;
+            self.peeked_without_record(round, offset, message)?;
         let when = time.map(time_text).unwrap_or_default();
         let attempt = message.failures.saturating_add(1);
         let attempt = match self.policy.failures_max {
@@ -138,6 +138,10 @@ impl Queue {
             Explanation::new(Reason::InFlightFull, text)
         } else if leased == 0 && self.waiters.is_empty() && self.session_waiters.is_empty() {
             Explanation::new(Reason::NoWorker, "no worker asks for messages: start one")
+        } else if ahead == 0 && !self.can_read(round, offset) {
+            let text =
+                "the record is being loaded from the tier; if this lasts, run `duramen doctor`";
+            Explanation::new(Reason::NotReached, text)
         } else if ahead > 0 {
             Explanation::new(Reason::NotReached, format!("records before this one: {ahead}"))
         } else {

@@ -70,8 +70,7 @@ impl Queue {
         round: &mut Round<'_>,
         offset: Offset,
     ) -> Result<Option<Timestamp>, ReadError> {
-        let is_copied = offset < round.cold_end.min(self.ledger.frontier);
-        if offset >= round.offsets.start && !is_copied {
+        if !self.has_copy(round, offset) {
             return round.partition.append_time(offset);
         }
         match self.record(round, offset)? {
@@ -95,15 +94,21 @@ impl Queue {
             if messages.len() == count || !round.has_budget(Phase::Prepare) {
                 return Ok(Page { messages, next: Some(offset) });
             }
-            if offset >= self.ledger.frontier && !round.is_loaded(offset) {
+            round.spend(1);
+            let now = round.now;
+            let is_wanted =
+                |message| peek.status.is_none_or(|it| it == self.status(offset, &message, now));
+            if !self.message(offset).is_none_or(is_wanted) {
+                continue;
+            }
+            if !self.can_read(round, offset) {
                 if offset == peek.from {
                     return Err(QueueError::Examining(offset).into());
                 }
                 return Ok(Page { messages, next: Some(offset) });
             }
-            round.spend(1);
             let Ok(message) = self.current_or_expected(round, offset)? else { continue };
-            if peek.status.is_some_and(|it| it != self.status(offset, &message, round.now)) {
+            if !is_wanted(message) {
                 continue;
             }
             let peeked = self.peeked(round, offset, message)?;
@@ -161,6 +166,20 @@ impl Queue {
         offset: Offset,
         message: Message,
     ) -> Result<Peeked, ReadError> {
+        let found = self.record(round, offset)?;
+        let mut peeked = self.peeked_without_record(round, offset, message)?;
+        if let Found::Record(stored) = found {
+            peeked.record = stored.record;
+        }
+        Ok(peeked)
+    }
+
+    pub(super) fn peeked_without_record(
+        &self,
+        round: &mut Round<'_>,
+        offset: Offset,
+        message: Message,
+    ) -> Result<Peeked, ReadError> {
         let (now, lease) = (round.now, self.index.leases.get(offset));
         let lease_end = lease.map(|lease| {
             let left_ms = lease.end.saturating_sub(now.monotonic).as_millis();
@@ -171,14 +190,8 @@ impl Queue {
             State::Waiting { due } => (Some(due), None),
             State::Dead { cause, at, .. } => (Some(at), Some(cause)),
         };
-        let record = match self.record(round, offset)? {
-            Found::Record(stored) => stored.record,
-            Found::TooLarge | Found::Trimmed | Found::Skipped => {
-                PlainRecord { offset, ..PlainRecord::default() }
-            }
-        };
         Ok(Peeked {
-            record,
+            record: PlainRecord { offset, ..PlainRecord::default() },
             status: self.status(offset, &message, now),
             deliveries: message.deliveries,
             failures: message.failures,

@@ -78,11 +78,7 @@ impl Queue {
                 if round.awaits_tier {
                     break;
                 }
-                // A cold message is copied to the disks unless it ends in the round that opens it.
-                let cold_end = round.cold_end;
-                self.examine(round, |queue, next| {
-                    next < before && (next >= cold_end || queue.index.ready.is_empty())
-                })?;
+                self.examine(round, |_, next| next < before)?;
             } else {
                 return Ok(Reply::Purged { removed, next: None });
             }

@@ -131,6 +131,7 @@ impl Queue {
         while round.has_budget(Phase::Deliver)
             && let Some(offset) = self.index.keyless.first()
             && let Some(message) = self.message(offset)
+            && self.is_loaded(round, offset)
         {
             if let Found::Record(stored) = self.record(round, offset)?
                 && let Some(key) = self.policy.key(&stored.record)
@@ -154,7 +155,10 @@ impl Queue {
         for waiter in std::mem::take(&mut self.session_waiters) {
             let waited = round.now.monotonic.saturating_sub(waiter.since);
             let reply = match &waiter.wish {
-                _ if !round.has_budget(Phase::Deliver) => Ok(None),
+                // A message whose key is not read yet may be the first of any session.
+                _ if !round.has_budget(Phase::Deliver) || !self.index.keyless.is_empty() => {
+                    Ok(None)
+                }
                 Wish::Accept(accept) => self.accept(round, accept, &mut may_have_free).map(|it| {
                     Some(Reply::Session(SessionReply::Granted(Some(Granted { waited, ..it? }))))
                 }),
@@ -189,6 +193,7 @@ impl Queue {
         while *may_have_free
             && round.has_budget(Phase::Deliver)
             && let Some((offset, message)) = self.first_free()
+            && self.is_loaded(round, offset)
         {
             if let Some(stored) = self.deliverable(round, offset, message)? {
                 // A queue that had an order before has hashed keys of any length.
@@ -243,6 +248,7 @@ impl Queue {
         while deliveries.len() < take.messages_max.max(1).min(room)
             && round.has_budget(Phase::Deliver)
             && let Some((offset, message)) = self.next_of_session(key)
+            && self.is_loaded(round, offset)
         {
             let Some(stored) = self.deliverable(round, offset, message)? else { continue };
             bytes += stored.record.memory_bytes();

@@ -99,11 +99,12 @@ impl Queue {
                 if message.is_unanswered || matches!(state, State::Leased { .. }) =>
             {
                 // A reply needs the record of its request, which may take long to read.
-                let is_over_budget = reply.is_some() && !round.has_budget(Phase::Deliver);
+                let lacks_request = reply.is_some()
+                    && !(round.has_budget(Phase::Deliver) && self.can_read(round, offset));
                 // The outputs of a series keep its order.
                 let must_wait =
                     || !round.has_outbox_room() || self.follows(offset, &message, Rank::Leased);
-                if is_over_budget || ((!outputs.is_empty() || reply.is_some()) && must_wait()) {
+                if lacks_request || ((!outputs.is_empty() || reply.is_some()) && must_wait()) {
                     return Ok(Settled::OutboxFull);
                 }
                 if let Some(reply) = reply

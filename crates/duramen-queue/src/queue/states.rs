@@ -114,6 +114,12 @@ impl Queue {
             if !round.has_budget(Phase::Deliver) {
                 break;
             }
+            if !self.can_read(round, head.offset) {
+                if names.is_empty() {
+                    return Err(QueueError::Examining(round.cold_end).into());
+                }
+                break;
+            }
             if let Found::Record(stored) = self.record(round, head.offset)? {
                 names.extend(stored.record.key.map(|key| key.to_vec()));
             }

@@ -17,6 +17,18 @@ impl Harness {
         self.log.is_store_down = true;
         self.change_leader();
     }
+
+    /// Lets all records leave the disk.
+    fn offload(&mut self) {
+        let first = std::mem::replace(&mut self.log.cold_end, self.log.offsets.end);
+        let carry = self.log.end();
+        assert_eq!(self.call(Call::Offload(carry, first)), Ok(Reply::Carried(None)));
+        self.log.entries = self.log.entries.split_off(&carry.start_entry);
+    }
+
+    fn ledger_bytes(&self) -> usize {
+        self.log.entries.values().map(|(entry, _)| entry.len()).sum()
+    }
 }
 
 #[test]
@@ -38,41 +50,161 @@ fn backlog_waits_for_the_store() {
 }
 
 #[test]
-fn open_messages_need_no_store() {
-    let mut queue = cold("", &["deferred", "dead", "released"]);
+fn messages_that_were_set_aside_on_the_disk_need_no_store() {
+    let mut queue = Harness::new("retry=none", &["deferred", "dead", "failed", "backlog"]);
     queue.work(1, Outcome::Return(Vec::new(), Fate::Defer));
-    queue.work(1, reject(""));
-    queue.work(1, Outcome::Release);
+    queue.work(1, reject("bad"));
+    queue.work(1, retry(""));
+    queue.offload();
+    // Existing copies are renewed in any case.
+    queue.log.lacks_room = true;
+    queue.offload();
     queue.stop_store();
     assert_eq!(queue.summary().oldest, Some(START));
     assert_eq!(queue.take_by(Call::Recall(vec![at(0)], None)), [0]);
     assert_eq!(value(&queue.peek(1).record), "dead");
+    assert_eq!(queue.peek(1).error, "bad");
     assert_eq!(queue.take(9), [2]);
+    queue.log.is_store_down = false;
+    assert_eq!(queue.take(9), [3]);
 }
 
 #[test]
-fn local_trim_copies_open_messages_and_keeps_the_backlog() {
-    let mut queue = Harness::new("", &["m"; 3]);
-    queue.work(1, Outcome::Release);
-    queue.log.cold_end = at(3);
-    assert_eq!(queue.call(Call::Carry(queue.log.end())), Ok(Reply::Carried(None)));
-    queue.stop_store();
-    assert_eq!(queue.take(9), [0]);
-    queue.log.is_store_down = false;
+fn local_trim_copies_no_backlog_and_nothing_without_room() {
+    let mut queue = Harness::new("max.priority=5", &["leased", "ready"]);
+    assert_eq!(queue.take(1), [0]);
+    queue.offload();
+    queue.produce(&["delay=5000"]);
+    queue.log.lacks_room = true;
+    queue.offload();
+    assert_eq!(queue.follower.attached_bytes(), 0);
+    queue.change_leader();
+    queue.advance(6_000);
     assert_eq!(queue.take(9), [1, 2]);
 }
 
+/// Creates a queue with 20 large records of two keys, each of which needs a request to the store.
+fn behind_a_slow_store(settings: &str) -> Harness {
+    let mut queue = Harness::new(settings, &[]);
+    queue.log.cold_end = at(20);
+    queue.log.loads = Some(Default::default());
+    for number in 0..20 {
+        let described = record(&format!("key={0} priority={0}", number % 2));
+        queue.append(&[PlainRecord { value: sized(10_000).value, ..described }]);
+    }
+    queue
+}
+
 #[test]
-fn restored_queue_first_copies_its_open_messages() {
-    let mut queue = Harness::new("", &["m"]);
+fn backlog_is_delivered_in_order_without_a_copy() {
+    for settings in ["", "order=key", "max.priority=5", "max.length=100", "expired=bury"] {
+        let mut queue = behind_a_slow_store(settings);
+        let mut delivered = Vec::new();
+        for _ in 0..20 {
+            queue.work(1, Outcome::Release);
+            queue.change_leader();
+            delivered.extend(queue.work(1, Outcome::DONE));
+        }
+        let mut expected: Vec<u64> = (0..20).collect();
+        expected.sort_by_key(|offset| settings.contains("priority") && offset % 2 == 0);
+        assert_eq!(delivered, expected, "{settings}");
+        assert!(queue.ledger_bytes() < 10_000, "{settings}: {}", queue.ledger_bytes());
+    }
+}
+
+#[test]
+fn sessions_are_delivered_without_a_copy() {
+    let mut queue = behind_a_slow_store("sessions=on");
+    for key in 0..2 {
+        let lock = queue.lock(None, key + 1).unwrap();
+        for offset in (key..20).step_by(2) {
+            assert_eq!(queue.take_in(&lock, 1, &[]), [offset]);
+            queue.settle(&[offset], Outcome::DONE);
+            queue.change_leader();
+        }
+    }
+    assert!(queue.ledger_bytes() < 10_000, "{}", queue.ledger_bytes());
+}
+
+#[test]
+fn open_message_waits_for_the_store() {
+    let mut queue = cold("", &["m"]);
     queue.work(1, Outcome::Release);
-    queue.log.cold_end = at(1);
     queue.stop_store();
-    assert_eq!(queue.call(Call::Describe), Err(QueueError::Examining(at(1))));
+    assert_eq!(queue.summary().ready, 1);
+    assert_eq!(queue.explain(0).0.reason, Reason::NoWorker);
+    assert_eq!(queue.take(9), NONE);
+    queue.log.is_store_down = false;
+    assert_eq!(queue.take(9), [0]);
+}
+
+#[test]
+fn answers_that_need_the_record_can_be_repeated() {
+    let answers = [
+        Outcome::Done { outputs: Vec::new(), reply: Some(Box::new(record("reply"))) },
+        Outcome::Return(vec![("a".into(), Some("b".into()))], Fate::Retry),
+    ];
+    for answer in answers {
+        let mut queue = cold("", &["reply-to=out"]);
+        assert_eq!(queue.take(1), [0]);
+        queue.stop_store();
+        assert_eq!(queue.answer(queue.held[&0].id, answer.clone()), Settled::OutboxFull);
+        queue.log.is_store_down = false;
+        queue.settle(&[0], answer);
+    }
+}
+
+#[test]
+fn dead_letter_is_passed_on_when_the_store_returns() {
+    for settings in ["dead.letters=topic:out", ""] {
+        let mut queue = cold(settings, &["dead"]);
+        assert_eq!(queue.take(1), [0]);
+        queue.stop_store();
+        queue.settle(&[0], reject(""));
+        if settings.is_empty() {
+            queue.start(job(1, JobAction::MoveTo("out".into())));
+        }
+        queue.produce(&["recent"]);
+        assert_eq!(queue.take(9), [1]);
+        queue.log.is_store_down = false;
+        queue.advance(100);
+        queue.send_all();
+        assert_eq!(queue.out.values(), ["dead"]);
+    }
+}
+
+#[test]
+fn open_message_expires_and_is_claimed_when_the_store_returns() {
+    let mut queue = cold("expired=bury", &["ttl=1000"]);
+    queue.stop_store();
+    queue.advance(2_000);
     queue.log.is_store_down = false;
     queue.advance(100);
     queue.stop_store();
-    assert_eq!(queue.take(9), [0]);
+    let ticket = queue.submit(Call::Claim { claimant: 1, wait: ms(60_000) });
+    queue.advance(1_000);
+    assert_eq!(queue.summary().dead, 1);
+    queue.log.is_store_down = false;
+    assert_eq!(value(&reply!(Page, queue.wait(ticket)).messages[0].record), "ttl=1000");
+}
+
+#[test]
+fn calls_about_open_messages_can_be_repeated() {
+    let calls = [
+        Call::Recall(vec![at(1)], None),
+        Call::Count(Selection { filter: "attributes.a = \"b\"".into(), ..all_dead() }),
+        Call::Peek(Peek { status: None, filter: String::new(), from: at(0), messages_max: 1 }),
+        Call::Carry(Carry { start_offset: at(2), ..Carry::default() }),
+    ];
+    for call in calls {
+        let mut queue = cold("", &["dead", "deferred"]);
+        queue.work(1, reject(""));
+        queue.work(1, Outcome::Return(Vec::new(), Fate::Defer));
+        queue.stop_store();
+        assert_eq!(queue.call(call.clone()), Err(QueueError::Examining(at(2))), "{call:?}");
+        queue.log.is_store_down = false;
+        queue.call(call).unwrap();
+    }
 }
 
 #[test]
@@ -133,7 +265,7 @@ fn queue_that_starts_at_a_time_begins_when_the_store_returns() {
 }
 
 #[test]
-fn redrive_of_an_oversized_record_needs_no_store() {
+fn oversized_record_is_dead_again_after_a_redrive() {
     let mut queue = Harness::new("", &[]);
     queue.log.cold_end = at(1);
     queue.append(&[sized(MESSAGE_BYTES_MAX + 1)]);
@@ -141,6 +273,9 @@ fn redrive_of_an_oversized_record_needs_no_store() {
     queue.stop_store();
     queue.start(job(1, JobAction::Redrive));
     assert_eq!(queue.take(9), NONE);
+    queue.log.is_store_down = false;
+    assert_eq!(queue.take(9), NONE);
+    queue.stop_store();
     assert_eq!(queue.peek(0).cause, Some(DeadCause::TooLarge));
 }
 
@@ -151,6 +286,6 @@ fn purge_does_not_copy_the_backlog() {
     queue.append(&vec![sized(10_000); 500]);
     while let Ok(Reply::Purged { next: Some(_), .. }) = queue.call(Call::Purge(Some(at(500)))) {}
     assert_eq!(queue.ended(End::Canceled), 500);
-    let bytes: usize = queue.log.entries.values().map(|(entry, _)| entry.len()).sum();
+    let bytes = queue.ledger_bytes();
     assert!(bytes < 200_000, "the ledger has {bytes} bytes");
 }

@@ -106,6 +106,7 @@ impl Harness {
     }
 
     fn decide(&mut self) -> Decisions {
+        self.log.loads.iter().for_each(|loads| loads.borrow_mut().finish());
         let time = self.time();
         let reached = if self.clocks_agree { time } else { Timestamp::MIN };
         self.leader.round(Now { monotonic: ms(self.now_ms), time, reached }, &self.log).unwrap()

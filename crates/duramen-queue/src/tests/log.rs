@@ -1,7 +1,7 @@
 //! A partition in memory, and the destinations of its outputs.
 
-use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::task::Poll;
 
@@ -28,10 +28,25 @@ pub(super) struct Log {
     /// The records before this offset are only in the tier.
     pub(super) cold_end: Offset,
     pub(super) is_store_down: bool,
+    /// If it is set, a batch of the tier can be read only in the round after its first request.
+    pub(super) loads: Option<RefCell<Loads>>,
+    pub(super) lacks_room: bool,
     /// Whether the sponsors of copies lack their permission.
     pub(super) denies_copies: bool,
     /// The number of copies that the quota still admits; `None` without a quota.
     pub(super) copies_left: Cell<Option<usize>>,
+}
+
+#[derive(Default)]
+pub(super) struct Loads {
+    started: BTreeSet<Offset>,
+    finished: BTreeSet<Offset>,
+}
+
+impl Loads {
+    pub(super) fn finish(&mut self) {
+        self.finished = std::mem::take(&mut self.started);
+    }
 }
 
 pub(super) fn batch(records: &[PlainRecord], compression: Compression) -> Batch {
@@ -107,7 +122,16 @@ impl Partition for Log {
     }
 
     fn is_loaded(&self, offset: Offset) -> bool {
-        offset >= self.cold_end || !self.is_store_down
+        if offset >= self.cold_end || offset < self.offsets.start {
+            return true;
+        }
+        let Some(loads) = &self.loads else { return !self.is_store_down };
+        loads.borrow_mut().started.insert(offset);
+        loads.borrow().finished.contains(&offset)
+    }
+
+    fn has_room_for_copies(&self) -> bool {
+        !self.lacks_room
     }
 
     fn find_cold(&self, time: Timestamp) -> Poll<Option<Offset>> {

@@ -184,8 +184,13 @@ impl RaftGroup {
 
     /// See [`Partition::limit_trim`].
     #[must_use]
-    pub fn limit_trim(&self, target: TrimTarget, hold: Hold) -> Option<QueueTrim> {
-        self.partition().limit_trim(target, hold)
+    pub fn limit_trim(
+        &self,
+        target: TrimTarget,
+        hold: Hold,
+        tier_end: Offset,
+    ) -> Option<QueueTrim> {
+        self.partition().limit_trim(target, hold, tier_end)
     }
 
     /// Reads the first offset that remains after the trim in progress, if there is one. Blocks.
@@ -223,12 +228,6 @@ impl RaftGroup {
     #[must_use]
     pub fn uploaded_end(&self) -> Offset {
         self.partition().uploaded_end()
-    }
-
-    /// Like [`Self::limit_trim`], for a trim that deletes no backlog.
-    #[must_use]
-    pub fn limit_tiered_trim(&self, target: TrimTarget, hold: Hold) -> Option<QueueTrim> {
-        self.partition().limit_tiered_trim(target, hold, true)
     }
 
     /// See [`Partition::read_object`].

@@ -1,0 +1,112 @@
+//! Prepares the queues of a partition before records leave its disks or its tier.
+
+use std::sync::Arc;
+
+use duramen_metadata::Queue;
+use duramen_node::{MetadataError, OpenReplica};
+use duramen_queue::{Call, Carry, Ledgers, Reply};
+use duramen_raft::{DiskRoom, RaftGroup};
+use duramen_types::{LedgerId, Offset, Term, TopicPartition};
+
+use super::Queues;
+use super::shared::ReplicaQueues;
+use crate::access::serving_node::ServingNode;
+use crate::error::BrokerError;
+use crate::limits;
+
+/// Why the queues could not be prepared.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CarryError {
+    #[error("could not catch up with the metadata of the queues")]
+    CatchUp(#[source] MetadataError),
+    #[error("could not copy the open messages of the queue {queue:?} forward")]
+    Copy { queue: String, source: BrokerError },
+}
+
+/// The queues of a partition that this node leads in a term.
+pub(crate) struct LedQueues<'a> {
+    pub(crate) queues: &'a Queues,
+    pub(crate) local: &'a Arc<ServingNode>,
+    pub(crate) id: TopicPartition,
+    pub(crate) handle: &'a OpenReplica,
+    pub(crate) term: Term,
+}
+
+impl LedQueues<'_> {
+    /// Returns when no queue needs anything before a new start. The queues skip the records before it
+    /// that they have not examined, so the deletion must be confirmed.
+    pub(crate) async fn prepare_deletion(&self, carry: Carry) -> Result<(), CarryError> {
+        // A queue that is created or reset from now on begins after the new start.
+        ReplicaQueues::of(self.handle).next_starts(self.term).log.raise(carry.start_offset);
+        self.call_each(carry, Call::Carry).await
+    }
+
+    /// Returns when the queues expect the records before a new start only in the tier. They may copy
+    /// some records from `first` on.
+    pub(crate) async fn prepare_offload(
+        &self,
+        carry: Carry,
+        first: Offset,
+    ) -> Result<(), CarryError> {
+        ReplicaQueues::of(self.handle).next_starts(self.term).local.raise(carry.start_offset);
+        self.call_each(carry, |carry| Call::Offload(carry, first)).await
+    }
+
+    pub(crate) async fn has_room_for_copies(&self) -> bool {
+        let local = Arc::clone(self.local);
+        let group = Arc::clone(&self.handle.group);
+        let checking = move || has_room_for_copies(&local, &group);
+        self.local.env.tasks.blocking("disk-space", checking).await
+    }
+
+    async fn call_each(
+        &self,
+        carry: Carry,
+        call: impl Fn(Carry) -> Call,
+    ) -> Result<(), CarryError> {
+        let local = self.local;
+        let group = &self.handle.group;
+        let known = group.with_ledgers(Ledgers::metadata_index);
+        local.metadata().wait_for(known).await.map_err(CarryError::CatchUp)?;
+        let had_room = may_copy(local, group);
+        for (ledger, queue) in queues_of(local, self.id) {
+            let failed = |source| CarryError::Copy { queue: queue.name.clone(), source };
+            let mut next = Some(carry.from);
+            while let Some(from) = next {
+                if group.serving_term() != Some(self.term) {
+                    return Err(failed(BrokerError::NoLeader));
+                }
+                if had_room && !may_copy(local, group) {
+                    return Err(failed(BrokerError::DiskFull));
+                }
+                let call = call(Carry { from, ..carry });
+                let reply = self.queues.call_dispatcher(local, None, self.id, ledger, call).await;
+                next = match reply.map_err(failed)? {
+                    Reply::Carried(next) => next,
+                    _ => return Err(failed(BrokerError::UnexpectedAnswer)),
+                };
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether the disks have room for further copies of records that the tier has. Blocks.
+pub(super) fn has_room_for_copies(local: &ServingNode, group: &RaftGroup) -> bool {
+    let needed = local.options.disk_reserve_bytes.saturating_add(limits::TIER_COPY_HEADROOM_BYTES);
+    group.with_ledgers(Ledgers::attached_bytes) < limits::TIER_COPIES_BYTES_MAX
+        && local.host.may_lead_records(group)
+        && local.env.disk.free_bytes(&local.options.dir).is_ok_and(|free| free >= needed)
+}
+
+/// Whether the disks have room for copies of the partition's open messages.
+pub(crate) fn may_copy(local: &ServingNode, group: &RaftGroup) -> bool {
+    local.host.may_lead_records(group)
+        || (local.host.disk_room() != DiskRoom::Exhausted
+            && group.with_ledgers(Ledgers::copied_messages) <= limits::FEW_OPEN_MESSAGES)
+}
+
+pub(crate) fn queues_of(local: &ServingNode, id: TopicPartition) -> Vec<(LedgerId, Arc<Queue>)> {
+    let state = local.metadata().state();
+    state.queues().of_topic(id.topic).map(|(ledger, queue)| (ledger, Arc::clone(queue))).collect()
+}

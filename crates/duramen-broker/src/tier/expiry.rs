@@ -1,0 +1,160 @@
+//! Drops objects from a partition's list, by the retention or because the tier is switched off.
+//!
+//! Retention keeps the backlog of queues. Messages that are set aside, such as dead letters, are copied
+//! to the disks first, so that they do not keep all later objects.
+
+use std::ops::Range;
+
+use duramen_node::with_causes;
+use duramen_queue::Carry;
+use duramen_raft::Expiry;
+use duramen_raft::tier::{Change, Item, Keep};
+use duramen_types::{LedgerEntry, LedgerId, Offset};
+use tokio::time::{Instant, sleep};
+
+use super::job::Job;
+use crate::cold::TierError;
+use crate::deletion::{TierTrim, confirm};
+use crate::error::BrokerError;
+use crate::limits;
+use crate::queues::Queues;
+use crate::queues::carry::{CarryError, LedQueues, queues_of};
+
+impl Job {
+    pub(super) fn has_objects_to_drop(&self) -> bool {
+        self.is_switched_off() || self.due_expiry().is_some()
+    }
+
+    fn is_switched_off(&self) -> bool {
+        self.config.is_none() && self.list.end > Offset::ZERO
+    }
+
+    fn ledgers(&self) -> Vec<LedgerId> {
+        queues_of(&self.local, self.id).into_iter().map(|(ledger, _)| ledger).collect()
+    }
+
+    /// The first record of the tier that no client has deleted.
+    fn first_record(&self) -> Offset {
+        self.local.first_offset(self.id).max(self.list.offsets().start)
+    }
+
+    /// Returns what retention keeps, if that excludes the oldest object. The tier's start never passes
+    /// the local one, so the log can always be trimmed up to the tier's end.
+    fn due_expiry(&self) -> Option<Keep> {
+        let oldest = self.list.oldest?;
+        let config = self.topic.config();
+        let group = &self.handle.group;
+        let expiry = self.local.host.time().confirmed().zip(config.retention_ms);
+        let expiry = expiry.map(|(now, ms)| Expiry {
+            now,
+            before: now.saturating_add_millis(-i64::try_from(ms).unwrap_or(i64::MAX)),
+        });
+        // Segments that are partly uploaded do not count, so no byte counts twice.
+        let bytes = config.retention_bytes.map(|bytes| {
+            let segments =
+                group.segments().into_iter().filter(|it| it.base_offset >= self.list.end);
+            bytes.saturating_sub(segments.map(|it| it.record_bytes).sum())
+        });
+        let first_offset = self.first_record();
+        let mut keep =
+            Keep { expiry, bytes, first_offset, needed: self.progress.local_start_offset };
+        let (frontier, known) = group.with_ledgers(|it| (it.frontier(), it.metadata_index()));
+        keep.needed = keep.needed.min(frontier.unwrap_or(keep.needed).max(first_offset));
+        if self.list.keeps(&oldest, &keep) || self.ledgers().iter().any(|it| it.get() > known.get())
+        {
+            return None;
+        }
+        let in_line = group.with_ledgers(|it| it.first_in_line(first_offset..oldest.span.end));
+        in_line.is_none().then_some(keep)
+    }
+
+    pub(super) async fn drop_objects(&self, queues: &Queues) -> Result<(), BrokerError> {
+        let queues = LedQueues {
+            queues,
+            local: &self.local,
+            id: self.id,
+            handle: &self.handle,
+            term: self.term,
+        };
+        let ledgers = self.ledgers();
+        if self.is_switched_off() {
+            self.copy_messages(&queues, self.progress.local_start_offset).await?;
+            return self
+                .commit_confirmed(&queues, ledgers, Change::Clear(self.list.generation))
+                .await;
+        }
+        let Some(mut keep) = self.due_expiry() else { return Ok(()) };
+        let end = self.first_kept(&keep).await?.map_or(self.list.end, |it| it.span.start);
+        let copied = self.copy_messages(&queues, end).await;
+        let open = self.handle.group.with_ledgers(|it| it.first_uncopied(keep.first_offset..end));
+        keep.needed = open.unwrap_or(keep.needed);
+        let change = match self.first_kept(&keep).await? {
+            Some(first) if first.span.start <= self.list.offsets().start => return copied,
+            Some(first) => Change::Expire(self.list.generation, Box::new(first)),
+            None => Change::ExpireAll(self.list.generation, self.list.end),
+        };
+        self.commit_confirmed(&queues, ledgers, change).await
+    }
+
+    async fn first_kept(&self, keep: &Keep) -> Result<Option<Item>, TierError> {
+        let is_kept = |item: &Item| self.list.keeps(item, keep);
+        self.bucket.cold.find_object(&self.list, Offset::ZERO, &is_kept).await
+    }
+
+    /// Copies the messages before an offset that are set aside. Fails if some remain.
+    async fn copy_messages(&self, queues: &LedQueues<'_>, end: Offset) -> Result<(), BrokerError> {
+        let offsets = self.first_record()..end;
+        let deadline = Instant::now() + limits::TIER_READ_WAIT;
+        while let Some(first) =
+            self.handle.group.with_ledgers(|it| it.first_set_aside(offsets.clone()))
+        {
+            if Instant::now() >= deadline || !queues.has_room_for_copies().await {
+                return Err(TierError::HeldByMessage(first).into());
+            }
+            let step_end = end.min(first.saturating_add(limits::TIER_COPY_STEP_RECORDS));
+            queues.prepare_offload(carry_of(first..step_end), first).await.map_err(failed)?;
+            sleep(duramen_queue::limits::COLD_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    async fn commit_confirmed(
+        &self,
+        queues: &LedQueues<'_>,
+        ledgers: Vec<LedgerId>,
+        change: Change,
+    ) -> Result<(), BrokerError> {
+        let new_start = match &change {
+            Change::Expire(_, first) => Some(first.span.start),
+            Change::ExpireAll(_, end) => Some(*end),
+            _ => None,
+        };
+        let trim = TierTrim {
+            topic: self.id.topic,
+            config: self.topic.config(),
+            is_tiered: self.config.is_some(),
+            queues: ledgers,
+            change,
+        };
+        for trim in confirm(&self.local, vec![trim]).await? {
+            // A queue that was reset after the plan may have opened some of the records.
+            if let Some(start) = new_start {
+                queues
+                    .prepare_deletion(carry_of(self.first_record()..start))
+                    .await
+                    .map_err(failed)?;
+            }
+            trim.commit(&self.handle.group, self.term).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Names some records, and no entry of the log.
+const fn carry_of(offsets: Range<Offset>) -> Carry {
+    Carry { start_offset: offsets.end, start_entry: LedgerEntry::ZERO, from: offsets.start }
+}
+
+fn failed(error: CarryError) -> BrokerError {
+    BrokerError::Tier { reason: with_causes(&error) }
+}

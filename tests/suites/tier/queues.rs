@@ -1,0 +1,89 @@
+//! What queues keep in the tier, and what they write to the disks.
+
+use duramen_client::{Message, Queue, QueueChange, ReceiveOptions, Settled};
+
+use super::harness::{Scene, TOPIC, pass, play, value};
+
+async fn create(scene: &Scene, name: &str, settings: &[(&str, &str)]) -> Queue {
+    let change = QueueChange::default().topic(TOPIC).set("start", "earliest");
+    let change = settings.iter().fold(change, |change, (key, it)| change.set(*key, *it));
+    let queue = scene.client.queue(name);
+    queue.create(change).await.unwrap();
+    queue
+}
+
+async fn receive(queue: &Queue, offset: u64) -> Message {
+    loop {
+        let mut messages = queue.receive(ReceiveOptions::default().max_messages(1)).await.unwrap();
+        if let Some(message) = messages.pop() {
+            assert_eq!(message.offset.get(), offset);
+            assert_eq!(message.record.value, Some(value(offset)));
+            return message;
+        }
+    }
+}
+
+async fn finish(queue: &Queue, offsets: std::ops::Range<u64>) {
+    for offset in offsets {
+        let message = receive(queue, offset).await;
+        queue.settle(vec![message.done()]).await.unwrap();
+    }
+}
+
+async fn postpone(queue: &Queue, offset: u64) {
+    let later = Settled::retry_in(std::time::Duration::from_secs(20), "later");
+    let message = receive(queue, offset).await;
+    queue.settle(vec![message.settled(later)]).await.unwrap();
+}
+
+#[test]
+fn retention_keeps_the_open_backlog_of_a_priority_queue() {
+    play(1, async |scene| {
+        let queue = create(scene, "jobs", &[("max.priority", "5")]).await;
+        scene.write_cold(0..20).await;
+        scene.set("remote.log.copy.disable", "true").await.unwrap();
+        scene.write(20..24).await;
+        scene.set("retention.ms", "1000").await.unwrap();
+        pass(8).await;
+        scene.assert_has(0..24).await;
+        finish(&queue, 0..24).await;
+        scene.reach(|it| it.log_start_offset.get() == 24).await;
+    });
+}
+
+#[test]
+fn delayed_message_outlasts_its_object() {
+    let endings: [&[(&str, &str)]; 2] = [
+        &[("retention.ms", "1000")],
+        &[("remote.log.delete.on.disable", "true"), ("remote.storage.enable", "false")],
+    ];
+    for ending in endings {
+        play(1, async move |scene| {
+            scene.write_cold(0..20).await;
+            let queue = create(scene, "jobs", &[]).await;
+            postpone(&queue, 0).await;
+            finish(&queue, 1..20).await;
+            for (key, value) in ending {
+                scene.set(key, value).await.unwrap();
+            }
+            scene.reach(|it| it.log_start_offset.get() == 20).await;
+            finish(&queue, 0..1).await;
+        });
+    }
+}
+
+#[test]
+fn object_stays_if_its_message_does_not_fit_above_the_reserve() {
+    play(1, async |scene| {
+        scene.write_cold(0..20).await;
+        let queue = create(scene, "jobs", &[]).await;
+        scene.disks[0].set_capacity(Some(60 << 20));
+        postpone(&queue, 0).await;
+        finish(&queue, 1..20).await;
+        scene.set("retention.ms", "1000").await.unwrap();
+        pass(6).await;
+        scene.assert_has(0..20).await;
+        finish(&queue, 0..1).await;
+        scene.reach(|it| it.log_start_offset.get() == 20).await;
+    });
+}
