@@ -43,6 +43,28 @@ fn total_retention_frees_the_disk_during_an_outage() {
 }
 
 #[test]
+fn gap_drops_no_object() {
+    play(1, async |scene| {
+        // Retention passes an upload in flight, and is lifted before the upload is committed.
+        scene.write_cold(0..2).await;
+        scene.set("retention.ms", "1000").await.unwrap();
+        scene.reach(|it| it.log_start_offset.get() == 2).await;
+        scene.set("retention.ms", "-1").await.unwrap();
+        let puts = scene.store.counts().puts;
+        scene.delay(15_000);
+        scene.write(2..3).await;
+        until(|| scene.store.counts().puts > puts).await;
+        scene.delay(0);
+        scene.write(3..8).await;
+        scene.set("retention.ms", "1000").await.unwrap();
+        scene.cool(8).await;
+        scene.set("retention.ms", "-1").await.unwrap();
+        scene.write_cold(8..10).await;
+        assert_eq!(scene.read(Start::First).await, [2, 8, 9]);
+    });
+}
+
+#[test]
 fn tier_continues_after_all_objects_have_expired() {
     play(1, async |scene| {
         scene.write_cold(0..20).await;

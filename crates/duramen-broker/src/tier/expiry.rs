@@ -25,6 +25,13 @@ impl Job {
         self.is_switched_off() || self.due_expiry().is_some()
     }
 
+    /// Whether the oldest object is dropped without waiting for a queue.
+    pub(super) fn is_oldest_expired(&self) -> bool {
+        let offsets = self.first_record()..self.list.end;
+        self.due_expiry().is_some()
+            && self.handle.group.with_ledgers(|it| it.first_uncopied(offsets)).is_none()
+    }
+
     fn is_switched_off(&self) -> bool {
         self.config.is_none() && self.list.end > Offset::ZERO
     }

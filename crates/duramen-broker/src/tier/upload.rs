@@ -8,7 +8,7 @@ use duramen_env::planted::{Planted, is_planted};
 use duramen_metadata::TierConfig;
 use duramen_node::OpenReplica;
 use duramen_raft::Progress;
-use duramen_raft::tier::{Change, Item, encode_page};
+use duramen_raft::tier::{Change, Item, NewObject, encode_page};
 use duramen_types::{ErrorKind, Timestamp};
 use tokio::time::Instant;
 
@@ -68,9 +68,12 @@ impl Job {
     pub(super) async fn due_bytes(&self) -> Option<u64> {
         let (config, options) = (self.config.filter(|it| !it.is_paused)?, &self.bucket.options);
         let start = self.list.end.max(self.progress.local_start_offset);
-        // If the total retention has passed the tier's end, the cleanup empties the list first.
-        let has_gap = start > self.list.end && !self.list.items.is_empty();
-        if has_gap || start >= self.progress.last_stable_offset {
+        if start > self.list.end && !self.list.items.is_empty() {
+            // A trim has passed the tier's end. Unless retention drops the objects too, the gap is filled.
+            let is_kept = self.local.host.time().confirmed().is_some() && !self.is_oldest_expired();
+            return is_kept.then_some(0);
+        }
+        if start >= self.progress.last_stable_offset {
             return None;
         }
         let pending =
@@ -114,6 +117,16 @@ impl Job {
     async fn read(&self, bytes: u64) -> Result<Option<(Item, Vec<Bytes>)>, BrokerError> {
         let (group, env) = (Arc::clone(&self.handle.group), &self.local.env);
         let start = self.list.end.max(self.progress.local_start_offset);
+        if let Some(gap) = NewObject::for_gap(&self.list, start) {
+            tracing::warn!(
+                partition = %self.id, from = %self.list.end, to = %start,
+                "records were deleted before their upload: the older ones stay, and readers skip these offsets"
+            );
+            return Ok(Some((
+                gap.item(&self.list, self.owner(), env.random.next_u64()),
+                gap.parts,
+            )));
+        }
         let read = env.tasks.blocking("tier-read", move || group.read_object(start, bytes)).await;
         let object = read.map_err(|error| {
             if error.kind() == ErrorKind::Corrupt {

@@ -4,8 +4,9 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use duramen_log::{Frame, LogError};
+use duramen_record::empty_batch;
 use duramen_transaction::{AbortedRange, AbortedRanges};
-use duramen_types::Offset;
+use duramen_types::{Offset, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::format::Writer;
@@ -89,6 +90,27 @@ pub struct NewObject {
 }
 
 impl NewObject {
+    /// Builds an object without records that continues a list towards `end`. Returns `None` if the list is
+    /// empty or already reaches that offset.
+    #[must_use]
+    pub fn for_gap(list: &List, end: Offset) -> Option<Self> {
+        let last = list.items.last()?.span;
+        let count = i32::try_from(end.distance_from(list.end)).unwrap_or(i32::MAX).unsigned_abs();
+        let batches = empty_batch(list.end, count, last.last_term).ok()?;
+        let span = Span {
+            start: list.end,
+            end: list.end.saturating_add(count.into()),
+            first_append: last.last_append,
+            max_timestamp: Timestamp::MIN,
+            first_term: last.last_term,
+            ..last
+        };
+        let crc = crc32fast::hash(&batches);
+        let mut writer = Writer::default();
+        writer.push(Entry { span, batches }, crc);
+        writer.finish(Vec::new())
+    }
+
     /// Describes the object as the next one of a list.
     #[must_use]
     pub fn item(&self, list: &List, owner: Owner, random: u64) -> Item {
