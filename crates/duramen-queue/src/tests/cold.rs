@@ -156,7 +156,7 @@ fn answers_that_need_the_record_can_be_repeated() {
 
 #[test]
 fn dead_letter_is_passed_on_when_the_store_returns() {
-    for settings in ["dead.letters=topic:out", ""] {
+    for settings in ["dead.letters=out", ""] {
         let mut queue = cold(settings, &["dead"]);
         assert_eq!(queue.take(1), [0]);
         queue.stop_store();
@@ -192,7 +192,7 @@ fn open_message_expires_and_is_claimed_when_the_store_returns() {
 fn calls_about_open_messages_can_be_repeated() {
     let calls = [
         Call::Recall(vec![at(1)], None),
-        Call::Count(Selection { filter: "attributes.a = \"b\"".into(), ..all_dead() }),
+        Call::Count(Selection { filter: "key == a".into(), ..all_dead() }),
         Call::Peek(Peek { status: None, filter: String::new(), from: at(0), messages_max: 1 }),
         Call::Carry(Carry { start_offset: at(2), ..Carry::default() }),
     ];

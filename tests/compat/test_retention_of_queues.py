@@ -1,0 +1,84 @@
+"""Checks that reading a topic through queues neither deletes its records nor fills the disks."""
+
+import json
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+from confluent_kafka import Producer
+from conftest import Cluster
+from test_grpc import call, stubs  # noqa: F401
+from test_tier import COLD, RECORDS, consume, run, wait_for, write_cold
+
+SMALL_SEGMENTS = "--config=segment.bytes=65536"
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory, request):
+    started = Cluster(1, f"--tier={tmp_path_factory.mktemp('tier')}", "--tier-object-bytes=100000")
+    request.addfinalizer(started.stop)
+    return started
+
+
+def produce(cluster, topic, values):
+    producer = Producer({"bootstrap.servers": cluster.kafka, "batch.num.messages": 5})
+    for value in values:
+        producer.produce(topic, value)
+    assert producer.flush(30) == 0
+
+
+def work(cluster, queue, count, **outcome):
+    taken = []
+    while len(taken) < count:
+        messages = call(cluster.grpc, "Queue", "Receive", queue=queue, max_messages=count - len(taken), max_wait_ms=10_000).messages
+        assert messages, f"the queue has delivered only {len(taken)} messages"
+        call(cluster.grpc, "Queue", "Settle", queue=queue, settlements=[{"receipt": it.receipt, **outcome} for it in messages])
+        taken += [(it.record.offset, it.record.value.decode()) for it in messages]
+    return taken
+
+
+def await_retention(cluster, name):
+    """Waits until retention has trimmed another topic twice, so that it has finished a pass over all."""
+    probe = f"{name}-probe"
+    run(cluster, "topic", "create", probe, SMALL_SEGMENTS, "--config=retention.bytes=0")
+    for start in (0, 40):
+        produce(cluster, probe, [value for _, value in RECORDS[:40]])
+        wait_for("a trim", lambda: json.loads(run(cluster, "topic", "describe", probe, "--json"))["partitions"][0]["log_start_offset"] > start)
+
+
+def test_queues_delete_nothing_of_a_tiered_topic(cluster, name):
+    write_cold(cluster, name)
+    run(cluster, "topic", "alter", name, "--config=retention.bytes=1200000", "--config=local.retention.bytes=-2", "--config=remote.log.copy.disable=true")
+    produce(cluster, name, ["new"])
+    expected = [*RECORDS, (len(RECORDS), "new")]
+    for queue in (f"{name}-{it}" for it in range(4)):
+        run(cluster, "queue", "create", queue, "--topic", name, "--set=start=earliest")
+        assert work(cluster, queue, len(expected)) == expected
+    await_retention(cluster, name)
+    assert consume(cluster, name) == expected
+
+
+def test_entries_of_a_queue_delete_no_record(cluster, name):
+    run(cluster, "topic", "create", name, SMALL_SEGMENTS, "--config=retention.bytes=100000")
+    run(cluster, "queue", "create", name, "--topic", name, "--set=max.deliveries=10", "--set=retry=none")
+    produce(cluster, name, ["small"] * 50)
+    for _ in range(6):
+        work(cluster, name, 50, outcome="OUTCOME_RETRY", error="e" * 1000)
+    expected = work(cluster, name, 50)
+    await_retention(cluster, name)
+    assert consume(cluster, name) == expected
+
+
+@pytest.mark.parametrize("setting", ["order=none", "max.priority=5"])
+def test_cold_backlog_is_not_written_to_the_disk(cluster, name, setting):
+    write_cold(cluster, name)
+    run(cluster, "topic", "alter", name, "--config=local.retention.bytes=-2")
+    run(cluster, "queue", "create", name, "--topic", name, "--set=start=earliest", f"--set={setting}")
+    assert work(cluster, name, len(RECORDS)) == RECORDS
+    topic_id = json.loads(run(cluster, "topic", "describe", name, "--json"))["id"]
+    stored = b""
+    for segment in Path(cluster.nodes[1]["dir"]).glob(f"partitions/{topic_id}-*/*.log"):
+        with suppress(FileNotFoundError):
+            stored += segment.read_bytes()
+    assert stored
+    assert [offset for offset, value in RECORDS[:COLD] if value.encode() in stored] == []
