@@ -2,6 +2,7 @@
 
 Needs the Python SDK, confluent-kafka, Go, unshare, ip, and SeaweedFS (conda-forge's seaweedfs). A run has its own mounts, processes and network, so it
 reaches only loopback and leaves nothing running. The exit code is 1 if a step fails; a figure that misses its goal is only printed.
+The command `queues` also needs Java and grpcio-tools.
 """
 
 import argparse
@@ -14,6 +15,7 @@ import tempfile
 from pathlib import Path
 
 from tier_endure import endure
+from tier_queues import queues
 from tier_speed import produce, replay
 from tier_steps import FAILURES, step
 
@@ -35,7 +37,7 @@ def program(name: str) -> str:
 def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
     commands = parser.add_subparsers(required=True)
-    for run, gigabytes, limit in [(endure, 10, 480), (produce, 1.5, 150), (replay, 1.5, 300)]:
+    for run, gigabytes, limit in [(endure, 10, 480), (produce, 1.5, 150), (replay, 1.5, 300), (queues, 2, 1200)]:
         command = commands.add_parser(run.__name__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
         command.set_defaults(run=run)
         add = command.add_argument
@@ -55,6 +57,9 @@ def parse() -> argparse.Namespace:
             add("--disk-gigabytes", type=float, default=1, help="size of each node's tmpfs")
             add("--outage", type=int, default=60, help="seconds without the store")
             add("--source", default="{tier}/{cluster}", help="argument of duramen restore")
+        if run is queues:
+            add("--disk-gigabytes", type=float, default=0.3, help="size of each node's tmpfs")
+            add("--jars", type=os.path.abspath, required=True, help="directory with the jars of kafka-clients and slf4j-api")
         if run is replay:
             add("--pairs", type=int, default=5, help="replays and downloads in each setting")
             add("--delay-ms", type=int, default=50, help="time added to each request")

@@ -108,7 +108,8 @@ def standin(*flags: str) -> Store:
 class Cluster:
     """Three nodes. With `disk_bytes`, each has a tmpfs of this size."""
 
-    def __init__(self, options: Namespace, store: Store | None, interval: int = 3600, disk_bytes: int = 0) -> None:
+    def __init__(self, options: Namespace, store: Store | None, interval: int = 3600, disk_bytes: int = 0, *flags: str) -> None:
+        self.flags = flags
         self.program, self.disk_bytes, self.interval = options.program, disk_bytes, interval
         self.store = None if options.rehearse else store
         self.nodes: dict[int, Server] = {}
@@ -123,7 +124,7 @@ class Cluster:
         Path(str(port)).mkdir()
         if self.disk_bytes:
             subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={self.disk_bytes}", "tmpfs", str(port)], check=True)
-        command = [self.program, "server", f"--id={number}", f"--dir={port}/data", f"--listen=127.0.0.1:{port}", f"--seed={seeds}"]
+        command = [self.program, "server", f"--id={number}", f"--dir={port}/data", f"--listen=127.0.0.1:{port}", f"--seed={seeds}", *self.flags]
         if self.store:
             self.nodes[number] = Server(port, [*command, f"--tier={TIER}", f"--tier-interval={self.interval}s"], AWS_ENDPOINT_URL=self.store.url)
         else:
@@ -141,9 +142,9 @@ class Cluster:
     def servers(self, kafka: bool = False) -> str:
         return ",".join(f"127.0.0.1:{node.port + (3 if kafka else 0)}" for node in self.nodes.values())
 
-    def run(self, *arguments: str) -> str:
+    def run(self, *arguments: str, seconds: float = 90) -> str:
         variables = os.environ | ({"AWS_ENDPOINT_URL": self.store.url} if self.store else {})
-        done = subprocess.run([self.program, *arguments, "-b", self.servers()], env=variables, input="", capture_output=True, text=True, timeout=90)
+        done = subprocess.run([self.program, *arguments, "-b", self.servers()], env=variables, input="", capture_output=True, text=True, timeout=seconds)
         if done.returncode:
             raise RuntimeError(f"{' '.join(arguments)}: {done.stderr}")
         return done.stdout
