@@ -46,7 +46,8 @@ def write(cluster: Cluster, count: int) -> History:
         reports.clear()
         producer.begin_transaction()
         for serial in serials:
-            producer.produce(TOPIC, value(serial), str(serial % SESSIONS), headers={"priority": str(serial % 3)}, on_delivery=lambda _, it: reports.append(it))
+            headers = {"duramen-priority": str(serial % 3)}
+            producer.produce(TOPIC, value(serial), str(serial % SESSIONS), headers=headers, on_delivery=lambda _, it: reports.append(it))
         assert producer.flush(60) == 0
         number += 1
         if number % 10 == 0:

@@ -118,7 +118,7 @@ impl Queue {
             && let Some(from) = self.index.unread
         {
             let next = self.ledger.messages.starting_at(from).next().map(|(offset, _)| offset);
-            if next.is_some_and(|offset| !self.is_loaded(round, offset)) {
+            if next.is_some_and(|offset| !self.can_read(round, offset)) {
                 break;
             }
             if let Some(offset) = next
@@ -145,6 +145,8 @@ impl Queue {
     /// Examines all records, as far as the round allows.
     pub(super) fn read_ahead(&mut self, round: &mut Round<'_>) -> Result<(), ReadError> {
         self.examine(round, |_, _| true)?;
+        // Facts that wait for the tier must not keep the queue from examining new records.
+        round.awaits_tier |= self.index.unread.is_some_and(|offset| offset < round.cold_end);
         let is_behind = self.policy.priority_max > 0
             && (self.index.unread.is_some() || self.has_backlog(round) || round.awaits_tier);
         self.behind_since = is_behind.then(|| self.behind_since.unwrap_or(round.now.monotonic));

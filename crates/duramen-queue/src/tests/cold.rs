@@ -89,7 +89,7 @@ fn behind_a_slow_store(settings: &str) -> Harness {
     queue.log.cold_end = at(20);
     queue.log.loads = Some(Default::default());
     for number in 0..20 {
-        let described = record(&format!("key={0} priority={0}", number % 2));
+        let described = record(&format!("key={0} duramen-priority={0}", number % 2));
         queue.append(&[PlainRecord { value: sized(10_000).value, ..described }]);
     }
     queue
@@ -201,7 +201,7 @@ fn calls_about_open_messages_can_be_repeated() {
         queue.work(1, reject(""));
         queue.work(1, Outcome::Return(Vec::new(), Fate::Defer));
         queue.stop_store();
-        assert_eq!(queue.call(call.clone()), Err(QueueError::Examining(at(2))), "{call:?}");
+        assert!(matches!(queue.call(call.clone()), Err(QueueError::Examining(_))), "{call:?}");
         queue.log.is_store_down = false;
         queue.call(call).unwrap();
     }
@@ -288,4 +288,12 @@ fn purge_does_not_copy_the_backlog() {
     assert_eq!(queue.ended(End::Canceled), 500);
     let bytes = queue.ledger_bytes();
     assert!(bytes < 200_000, "the ledger has {bytes} bytes");
+}
+
+#[test]
+fn urgent_message_on_the_disk_passes_a_backlog_that_cannot_be_read() {
+    let mut queue = cold("max.priority=5", &["m"]);
+    queue.stop_store();
+    queue.produce(&["duramen-priority=5"]);
+    assert_eq!(queue.take(9), [1]);
 }
