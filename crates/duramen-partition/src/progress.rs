@@ -35,6 +35,16 @@ impl Progress {
         self.tier_start_offset..self.tier_end_offset
     }
 
+    /// The first record on disk or in the tier. Unlike the log start, it may lie before a gap.
+    #[must_use]
+    pub fn first_stored_offset(&self) -> Offset {
+        if self.tier().is_empty() {
+            self.log_start_offset
+        } else {
+            self.log_start_offset.min(self.tier_start_offset)
+        }
+    }
+
     /// Whether a record is kept, but only in the tier.
     #[inline]
     #[must_use]

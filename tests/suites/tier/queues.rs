@@ -87,3 +87,16 @@ fn object_stays_if_its_message_does_not_fit_above_the_reserve() {
         scene.reach(|it| it.log_start_offset.get() == 20).await;
     });
 }
+
+#[test]
+fn leased_message_outlasts_the_tier() {
+    play(1, async |scene| {
+        scene.write_cold(0..20).await;
+        let queue = create(scene, "jobs", &[("lease", "15s")]).await;
+        receive(&queue, 0).await;
+        scene.set("remote.log.delete.on.disable", "true").await.unwrap();
+        scene.set("remote.storage.enable", "false").await.unwrap();
+        scene.reach(|it| it.log_start_offset.get() == 20).await;
+        finish(&queue, 0..1).await;
+    });
+}

@@ -139,7 +139,7 @@ impl Partition for View {
     fn offsets(&self) -> Range<Offset> {
         let next_start = self.next_starts.log.get();
         let progress = *self.group.progress().borrow();
-        let start = progress.log_start_offset.max(next_start);
+        let start = progress.first_stored_offset().max(next_start);
         start..progress.last_stable_offset.max(start.min(progress.high_watermark))
     }
 

@@ -28,7 +28,7 @@ pub(super) fn bound(
 /// Returns the first record that a queue needs, unless its message can be copied from the disk.
 fn first_needed(group: &RaftGroup, first_offset: Offset) -> Offset {
     let progress = *group.progress().borrow();
-    let start = first_offset.max(progress.log_start_offset);
+    let start = first_offset.max(progress.first_stored_offset());
     group.with_ledgers(|ledgers| {
         let backlog = ledgers.frontier().unwrap_or(Offset::new(u64::MAX)).max(start);
         let cold = ledgers.first_uncopied(start..progress.local_start_offset.min(backlog));

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::job::Job;
 use crate::cold::TierError;
-use crate::deletion::{TierTrim, confirm};
+use crate::deletion::{Deletion as _, TierTrim, confirm};
 use crate::error::BrokerError;
 use crate::limits;
 use crate::queues::Queues;
@@ -131,10 +131,9 @@ impl Job {
         ledgers: Vec<LedgerId>,
         change: Change,
     ) -> Result<(), BrokerError> {
-        let new_start = match &change {
-            Change::Expire(_, first) => Some(first.span.start),
-            Change::ExpireAll(_, end) => Some(*end),
-            _ => None,
+        let start = match &change {
+            Change::Expire(_, first) => first.span.start,
+            _ => self.list.end.min(self.progress.local_start_offset),
         };
         let trim = TierTrim {
             topic: self.id.topic,
@@ -144,16 +143,25 @@ impl Job {
             change,
         };
         for trim in confirm(&self.local, vec![trim]).await? {
-            // A queue that was reset after the plan may have opened some of the records.
-            if let Some(start) = new_start {
-                queues
-                    .prepare_deletion(carry_of(self.first_record()..start))
-                    .await
-                    .map_err(failed)?;
+            let dropped = self.first_record()..start;
+            // A queue may have been reset after the plan.
+            if !self.is_switched_off() && self.is_needed(dropped.clone()) {
+                return Ok(());
+            }
+            queues.prepare_deletion(carry_of(dropped)).await.map_err(failed)?;
+            if !trim.is_allowed(&self.local.metadata().state()) {
+                return Ok(());
             }
             trim.commit(&self.handle.group, self.term).await?;
         }
         Ok(())
+    }
+
+    fn is_needed(&self, offsets: Range<Offset>) -> bool {
+        self.handle.group.with_ledgers(|ledgers| {
+            ledgers.frontier().is_some_and(|it| it.max(offsets.start) < offsets.end)
+                || ledgers.first_uncopied(offsets).is_some()
+        })
     }
 }
 

@@ -26,8 +26,10 @@ impl Queue {
         self.skip_trimmed(round);
         // A trim of the disks drops no object. The tier makes its own call before it does.
         let drops_objects = carry.start_offset <= round.cold_end;
-        self.copy_forward(round, carry, |round, offset, _| {
-            if offset < round.cold_end && !drops_objects {
+        self.copy_forward(round, carry, |round, offset, message| {
+            // Only switching the tier off drops the objects of a backlog.
+            let is_backlog = message.deliveries == 0 && !message.is_set_aside();
+            if offset < round.cold_end && (is_backlog || !drops_objects) {
                 return Ok(false);
             }
             if !self.can_read(round, offset) {
