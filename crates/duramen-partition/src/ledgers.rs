@@ -31,12 +31,16 @@ pub struct QueueTrim {
 }
 
 /// What a partition keeps for its queues beyond its retention.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Hold {
     /// Bytes of segments that are kept for open messages and records that are not examined.
     pub bytes: u64,
     /// Whether the disks have room for copies. Otherwise, open messages are kept without a limit.
     pub may_copy: bool,
+    /// The backlog before this offset holds no segment, because the tier has it.
+    pub backlog_from: Offset,
+    /// The same for open messages.
+    pub open_from: Offset,
 }
 
 impl<R: ReplicatedLog> Partition<'_, R> {
@@ -131,23 +135,17 @@ impl<R: ReplicatedLog> Partition<'_, R> {
         unless_trimmed(self.replica.log().log_start_at(target).map(|start| Some(start.base_offset)))
     }
 
-    /// Shortens a trim for the sake of queues, which can read the records before `tier_end` from the
-    /// tier. Returns `None` if no segment can be trimmed.
+    /// Shortens a trim for the sake of queues. Returns `None` if no segment can be trimmed.
     #[must_use]
-    pub fn limit_trim(
-        &self,
-        target: TrimTarget,
-        hold: Hold,
-        tier_end: Offset,
-    ) -> Option<QueueTrim> {
-        let log_start = self.replica.log().start().base_offset.max(tier_end);
+    pub fn limit_trim(&self, target: TrimTarget, hold: Hold) -> Option<QueueTrim> {
+        let log_start = self.replica.log().start().base_offset.max(hold.open_from);
         let stable = self.replica.progress().last_stable_offset;
         let (needed, open) = self.with_ledgers(|it| (it.needed(log_start), it.open_messages()));
         let mut segments = self.replica.log().segments();
         // A queue can neither examine nor copy the records of an open transaction.
         segments.retain(|segment| needed.record.is_none() || segment.end_offset <= stable);
-        let record = needed.record.map(|first| first.max(tier_end));
-        let backlog = needed.backlog.map(|first| first.max(tier_end));
+        let backlog = needed.backlog.map(|first| first.max(hold.backlog_from));
+        let record = backlog.into_iter().chain(needed.open_record).min();
         let trim = limit_trim(&segments, target, Needed { record, backlog, ..needed }, hold)?;
         // Each trim writes all ledgers twice, so it must free something in return.
         (trim.target.bytes >= 8 * open as u64).then_some(trim)
@@ -211,7 +209,7 @@ mod tests {
     /// Returns how many segments are trimmed if retention allows five of six. Each has 10 entries
     /// and 100 records.
     fn trimmed(needed: Needed, bytes: u64) -> u64 {
-        trimmed_with(needed, Hold { bytes, may_copy: true })
+        trimmed_with(needed, Hold { bytes, may_copy: true, ..Hold::default() })
     }
 
     fn trimmed_with(needed: Needed, hold: Hold) -> u64 {
@@ -273,7 +271,7 @@ mod tests {
 
     #[test]
     fn full_disk_keeps_open_messages_but_not_the_backlog_beyond_the_hold() {
-        let hold = Hold { bytes: BYTES, may_copy: false };
+        let hold = Hold { bytes: BYTES, may_copy: false, ..Hold::default() };
         assert_eq!(trimmed_with(record(100), hold), 1);
         assert_eq!(trimmed_with(Needed { open_record: None, ..record(100) }, hold), 4);
     }

@@ -143,6 +143,10 @@ impl Attachments {
         self.places.get(&(offset, kind)).map_or(0, |place| place.bytes as usize)
     }
 
+    pub(crate) fn count_before(&self, end: Offset) -> usize {
+        self.places.keys().take_while(|(offset, _)| *offset < end).count()
+    }
+
     pub(crate) fn oldest_entry(&self) -> Option<LedgerEntry> {
         self.entries.keys().next().copied()
     }

@@ -138,11 +138,13 @@ impl Ledgers {
         self.open_messages
     }
 
-    /// What a trim may have to copy, in messages. States count by their size.
+    /// What a trim may have to copy, in messages. States count by their size. Messages before
+    /// `tier_end` count only if they have attachments.
     #[must_use]
-    pub fn copied_messages(&self) -> usize {
+    pub fn copied_messages(&self, tier_end: Offset) -> usize {
         let of = |it: &Arc<Ledger>| {
-            it.messages.len()
+            it.messages.starting_at(tier_end).count()
+                + it.attachments.count_before(tier_end)
                 + usize::try_from(it.sessions.states.bytes).unwrap_or(usize::MAX)
                     / limits::SESSION_STATE_BYTES_MAX
         };

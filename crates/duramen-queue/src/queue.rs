@@ -386,6 +386,9 @@ impl Queue {
         self.index.ready.forget(offset);
         self.first_times.remove(offset);
         self.series.remove(offset);
+        if offset < round.cold_end {
+            round.draft.contents.attachments.remove(&(self.id, offset, AttachmentKind::Record));
+        }
         self.write(round, LedgerChange::End(Run::one(offset), end));
     }
 

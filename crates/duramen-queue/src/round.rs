@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::task::Poll;
 
 use duramen_record::PlainRecord;
-use duramen_types::{LedgerId, Offset, TopicPartition};
+use duramen_types::{FeatureLevel, LedgerId, Offset, TopicPartition};
 
 use crate::call::{Reply, Ticket, WorkerReply};
 use crate::error::{QueueError, ReadError};
@@ -66,6 +66,11 @@ impl Round<'_> {
         let is_loaded = self.can_read(offset);
         self.awaits_tier |= !is_loaded;
         is_loaded
+    }
+
+    /// Whether each open message in the tier needs a copy, on which leaders below level 14 rely.
+    pub(crate) fn must_copy_cold(&self) -> bool {
+        self.partition.level() < FeatureLevel::FOURTEEN
     }
 
     /// Replaces a time in the tier with its offset. Fails while the search is under way.

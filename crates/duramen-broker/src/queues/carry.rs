@@ -6,7 +6,7 @@ use duramen_metadata::Queue;
 use duramen_node::{MetadataError, OpenReplica};
 use duramen_queue::{Call, Carry, Ledgers, Reply};
 use duramen_raft::{DiskRoom, RaftGroup};
-use duramen_types::{LedgerId, Offset, Term, TopicPartition};
+use duramen_types::{FeatureLevel, LedgerId, Offset, Term, TopicPartition};
 
 use super::Queues;
 use super::shared::ReplicaQueues;
@@ -93,17 +93,34 @@ impl LedQueues<'_> {
 
 /// Whether the disks have room for further copies of records that the tier has. Blocks.
 pub(super) fn has_room_for_copies(local: &ServingNode, group: &RaftGroup) -> bool {
-    let needed = local.options.disk_reserve_bytes.saturating_add(limits::TIER_COPY_HEADROOM_BYTES);
-    group.with_ledgers(Ledgers::attached_bytes) < limits::TIER_COPIES_BYTES_MAX
-        && local.host.may_lead_records(group)
+    let mut needed =
+        local.options.disk_reserve_bytes.saturating_add(limits::TIER_COPY_HEADROOM_BYTES);
+    // Below this level, a queue cannot open a cold message without a copy, so only the disk limits them.
+    if local.metadata().level() >= FeatureLevel::FOURTEEN {
+        if group.with_ledgers(Ledgers::attached_bytes) >= limits::TIER_COPIES_BYTES_MAX {
+            return false;
+        }
+        // A trim waits until it frees twice the size of a partition's copies, and then writes them again.
+        let replicas = local.replicas.all();
+        let copied: u64 =
+            replicas.iter().map(|(_, it)| it.group.with_ledgers(Ledgers::attached_bytes)).sum();
+        needed = needed.saturating_add(copied.saturating_mul(3));
+    }
+    local.host.may_lead_records(group)
         && local.env.disk.free_bytes(&local.options.dir).is_ok_and(|free| free >= needed)
+}
+
+/// Returns the offset before which open messages need no copy on the disks.
+pub(crate) fn uncopied_end(local: &ServingNode, uploaded_end: Offset) -> Offset {
+    if local.metadata().level() >= FeatureLevel::FOURTEEN { uploaded_end } else { Offset::ZERO }
 }
 
 /// Whether the disks have room for copies of the partition's open messages.
 pub(crate) fn may_copy(local: &ServingNode, group: &RaftGroup) -> bool {
+    let tier_end = uncopied_end(local, group.uploaded_end());
     local.host.may_lead_records(group)
         || (local.host.disk_room() != DiskRoom::Exhausted
-            && group.with_ledgers(Ledgers::copied_messages) <= limits::FEW_OPEN_MESSAGES)
+            && group.with_ledgers(|it| it.copied_messages(tier_end)) <= limits::FEW_OPEN_MESSAGES)
 }
 
 pub(crate) fn queues_of(local: &ServingNode, id: TopicPartition) -> Vec<(LedgerId, Arc<Queue>)> {

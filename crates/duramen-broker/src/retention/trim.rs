@@ -27,7 +27,7 @@ use crate::access::serving_node::ServingNode;
 use crate::deletion::{Confirmed, Deletion as _, Trim, confirm};
 use crate::error::BrokerError;
 use crate::queues::Queues;
-use crate::queues::carry::{CarryError, LedQueues, may_copy, queues_of};
+use crate::queues::carry::{CarryError, LedQueues, may_copy, queues_of, uncopied_end};
 use crate::{limits, metrics};
 
 /// Why a trim that is due was not made.
@@ -152,9 +152,10 @@ fn local_trim(local: &ServingNode, trim: &Trim) -> Option<TrimTarget> {
         return None;
     }
     let group = &trim.handle.group;
+    let from = uncopied_end(local, trim.uploaded_end);
+    let hold = Hold { bytes: u64::MAX, may_copy: false, backlog_from: from, open_from: from };
     let read = || {
-        let hold = Hold { bytes: u64::MAX, may_copy: false };
-        let limited = group.limit_trim(trim.target(), hold, trim.uploaded_end);
+        let limited = group.limit_trim(trim.target(), hold);
         (limited, group.with_ledgers(Ledgers::metadata_index))
     };
     // The entries that ended the last open messages of a segment could still be truncated.
@@ -174,8 +175,13 @@ fn replicated_trim(local: &ServingNode, trim: &Trim) -> Option<(QueueTrim, Term)
     }
     // The bound of a tiered partition spares its backlog.
     let bytes = if trim.tier.is_some() { 0 } else { trim.config.hold_bytes };
-    let hold = Hold { bytes, may_copy: may_copy(local, group) };
-    Some((group.limit_trim(trim.target(), hold, trim.uploaded_end)?, term))
+    let hold = Hold {
+        bytes,
+        may_copy: may_copy(local, group),
+        backlog_from: trim.uploaded_end,
+        open_from: uncopied_end(local, trim.uploaded_end),
+    };
+    Some((group.limit_trim(trim.target(), hold)?, term))
 }
 
 /// Returns the new log start after the segments whose records were all deleted by clients. A record

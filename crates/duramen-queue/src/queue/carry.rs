@@ -5,6 +5,8 @@
 //! are set aside get a copy, and only while there is room. They then need neither the store nor old
 //! objects.
 
+use std::cell::LazyCell;
+
 use duramen_env::planted::{Planted, is_planted};
 use duramen_types::Offset;
 
@@ -47,9 +49,11 @@ impl Queue {
         carry: Carry,
         first: Offset,
     ) -> Result<Option<Offset>, CallError> {
-        let has_room = round.partition.has_room_for_copies();
+        let partition = round.partition;
+        let has_room = LazyCell::new(|| partition.has_room_for_copies());
+        let must_copy = round.must_copy_cold();
         self.copy_forward(round, carry, |round, offset, message| {
-            let is_wanted = has_room && offset >= first && message.is_set_aside();
+            let is_wanted = offset >= first && (must_copy || (message.is_set_aside() && *has_room));
             Ok(is_wanted && !round.awaits_tier && self.is_loaded(round, offset))
         })
     }

@@ -6,7 +6,7 @@ use super::duplicates::Duplicates;
 use super::ready::Facts;
 use super::{CallError, Queue};
 use crate::error::{QueueError, ReadError};
-use crate::format::{DeadCause, End, LedgerChange, Message, State, StoredRecord};
+use crate::format::{Attachment, DeadCause, End, LedgerChange, Message, State, StoredRecord};
 use crate::partition::{Now, first_appended_since};
 use crate::policy::Start;
 use crate::records::Found;
@@ -22,6 +22,11 @@ impl Queue {
     ) -> Result<(), ReadError> {
         let mut next = self.ledger.frontier;
         if next >= round.offsets.end || !is_needed(self, next) || !round.is_loaded(next) {
+            return Ok(());
+        }
+        if next < round.cold_end && round.must_copy_cold() && !round.partition.has_room_for_copies()
+        {
+            round.awaits_tier = true;
             return Ok(());
         }
         // If this does not finish, the round has no budget left for the loop, or awaits the tier.
@@ -95,6 +100,12 @@ impl Queue {
                     self.expire(round, offset, message);
                 } else {
                     self.set(round, offset, message);
+                }
+                if offset < round.cold_end
+                    && round.must_copy_cold()
+                    && self.message(offset).is_some()
+                {
+                    round.attach(self.id, offset, Attachment::Record(stored));
                 }
             }
         }

@@ -78,7 +78,11 @@ impl Queue {
                 if round.awaits_tier {
                     break;
                 }
-                self.examine(round, |_, next| next < before)?;
+                // Below level 14, a cold message is copied unless it ends in the round that opens it.
+                let cold_end = round.cold_end;
+                self.examine(round, |queue, next| {
+                    next < before && (next >= cold_end || queue.index.ready.is_empty())
+                })?;
             } else {
                 return Ok(Reply::Purged { removed, next: None });
             }

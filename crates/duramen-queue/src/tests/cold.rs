@@ -297,3 +297,16 @@ fn urgent_message_on_the_disk_passes_a_backlog_that_cannot_be_read() {
     queue.produce(&["duramen-priority=5"]);
     assert_eq!(queue.take(9), [1]);
 }
+
+#[test]
+fn older_leaders_find_a_copy_of_each_open_message() {
+    let mut queue = Harness::new("", &["local", "cold"]);
+    queue.log.level = Some(duramen_types::FeatureLevel::THIRTEEN);
+    assert_eq!(queue.take(1), [0]);
+    queue.offload();
+    queue.log.lacks_room = true;
+    assert_eq!(queue.take(1), NONE);
+    queue.log.lacks_room = false;
+    assert_eq!(queue.take(1), [1]);
+    assert_eq!(queue.follower.first_uncopied(at(0)..at(2)), None);
+}

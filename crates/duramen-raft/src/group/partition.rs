@@ -184,13 +184,8 @@ impl RaftGroup {
 
     /// See [`Partition::limit_trim`].
     #[must_use]
-    pub fn limit_trim(
-        &self,
-        target: TrimTarget,
-        hold: Hold,
-        tier_end: Offset,
-    ) -> Option<QueueTrim> {
-        self.partition().limit_trim(target, hold, tier_end)
+    pub fn limit_trim(&self, target: TrimTarget, hold: Hold) -> Option<QueueTrim> {
+        self.partition().limit_trim(target, hold)
     }
 
     /// Reads the first offset that remains after the trim in progress, if there is one. Blocks.
