@@ -69,6 +69,15 @@ impl Reader {
             if bytes > left && !read.batches.is_empty() {
                 break;
             }
+            // A restore drops the markers behind its last object. Without the marker, a client would
+            // also skip the later transactions of that producer in this response.
+            let lacks_marker = read.aborted.iter().any(|it| {
+                it.marker_offset >= read.next_offset
+                    && !aborted.contains(it.producer, it.first_offset)
+            });
+            if lacks_marker {
+                break;
+            }
             for entry in entries {
                 read.next_offset = entry.span.end;
                 read.batches.push(match self.isolation {
