@@ -326,3 +326,15 @@ pub(crate) const SECURITY_PAGE_BYTES: usize = 1 << 20;
 
 /// Steps of restores that a node executes at the same time. Each holds a request in memory.
 pub const RESTORE_STEPS_IN_PARALLEL: usize = 8;
+
+/// Restored bytes on a disk that wait for their upload or trim. More would not speed up the uploads.
+pub const RESTORE_HELD_BYTES_MAX: u64 = 2 << 30;
+
+/// How often a restore through the tier asks the nodes for their space. They measure it as often.
+pub const RESTORE_REPORT_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How long restored batches wait for space before the client must send them again.
+pub const RESTORE_ROOM_WAIT: Duration = Duration::from_secs(2);
+
+/// How long restored records wait for a full object. A small disk may have no room for one.
+pub const RESTORE_UPLOAD_DELAY_MS: u64 = 1_000;

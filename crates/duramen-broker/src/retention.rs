@@ -1,6 +1,7 @@
 //! Removes the records that the settings of their topics no longer keep.
 
 mod compaction;
+mod restoring;
 mod tiered;
 mod trim;
 

@@ -32,6 +32,10 @@ use crate::files;
 use crate::metadata::{MetadataCopy, MetadataWriter};
 use crate::options::NodeOptions;
 
+/// The size of a tiered topic's segments during its restore. Only sealed segments can leave the disk,
+/// so each replica keeps this much.
+pub const RESTORED_SEGMENT_BYTES: u64 = 1 << 20;
+
 /// Options of the metadata group's log. Its segments are small because snapshots trim it.
 pub fn metadata_log() -> LogOptions {
     LogOptions { segment_bytes: 16 << 20, ..LogOptions::default() }
@@ -44,11 +48,11 @@ pub fn partition_log(topic: &Topic) -> LogOptions {
         return LogOptions { tail_cache_bytes: 256 << 10, ..metadata_log() };
     }
     let config = topic.config();
-    LogOptions {
-        segment_bytes: config.segment_bytes,
-        segment_ms: config.segment_ms,
-        ..LogOptions::default()
+    let mut segment_bytes = config.segment_bytes;
+    if topic.is_restoring() && topic.tier().is_some() {
+        segment_bytes = segment_bytes.min(RESTORED_SEGMENT_BYTES);
     }
+    LogOptions { segment_bytes, segment_ms: config.segment_ms, ..LogOptions::default() }
 }
 
 /// A node that belongs to a running cluster.

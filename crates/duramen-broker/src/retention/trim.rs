@@ -22,7 +22,7 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::time::Instant;
 
-use super::tiered;
+use super::{restoring, tiered};
 use crate::access::serving_node::ServingNode;
 use crate::deletion::{Confirmed, Deletion as _, Trim, confirm};
 use crate::error::BrokerError;
@@ -104,6 +104,10 @@ pub(super) async fn run(queues: &Queues, local: &Arc<ServingNode>) {
 /// Seals the active segment if it is too old. Returns the trim that is due according to this node's
 /// copy of the metadata.
 fn plan(local: &ServingNode, id: TopicPartition, handle: Arc<OpenReplica>) -> Option<Trim> {
+    if let Some(topic) = restoring::topic(local, id) {
+        return restoring::plan(&topic, id, handle)
+            .filter(|it| replicated_trim(local, it).is_some());
+    }
     let group = &handle.group;
     let (config, tier, first_offset) = {
         let state = local.metadata().state();
@@ -263,6 +267,10 @@ async fn prepare_queues(
     } else {
         // A queue that is created from now on begins after the new start.
         next_starts.log.raise(carry.start_offset);
+    }
+    if restoring::topic(local, trim.id).is_some() {
+        // The queues start later, and find the records of their messages in the tier.
+        return Ok(());
     }
     let known = group.with_ledgers(Ledgers::metadata_index);
     local.metadata().wait_for(known).await.map_err(TrimError::CatchUp)?;

@@ -20,6 +20,9 @@ use crate::limits;
 
 impl Job {
     pub(super) fn has_cleanup(&self) -> bool {
+        if self.topic.is_restoring() {
+            return false;
+        }
         self.is_switched_off()
             || self.due_expiry().is_some()
             || self.due_deletion().is_some()

@@ -62,13 +62,28 @@ impl Job {
         let term = handle.group.serving_term()?;
         let topic = Arc::clone(local.metadata().state().topic_by_id(id.topic)?);
         let progress = *handle.group.progress().borrow();
-        let (config, list) = (TierConfig::of(&topic.settings), handle.group.tier());
-        if topic.is_internal() || topic.is_restoring() || (config.is_none() && list.is_none()) {
+        let (mut config, list) = (TierConfig::of(&topic.settings), handle.group.tier());
+        if topic.is_internal() || (config.is_none() && list.is_none()) {
             return None;
+        }
+        if let Some(config) = config.as_mut().filter(|_| topic.is_restoring()) {
+            config.local_retention_ms = Some(limits::RESTORE_UPLOAD_DELAY_MS);
+            config.local_retention_bytes = None;
         }
         let (bucket, local, list) =
             (Arc::clone(bucket), Arc::clone(local), list.unwrap_or_default());
         Some(Self { bucket, local, id, handle, topic, config, term, progress, list })
+    }
+
+    /// Whether the log may still begin with the offsets that a restore skips. They have no batches,
+    /// and must not be uploaded.
+    pub(super) async fn is_skipping(&self) -> bool {
+        let start = self.progress.local_start_offset;
+        if !self.topic.is_restoring() || self.list.end > start {
+            return false;
+        }
+        let read = self.handle.group.read(start, 1).await;
+        !read.is_ok_and(|it| it.batches.first().is_some_and(|entry| !entry.is_empty()))
     }
 
     pub(super) fn owner(&self) -> Owner {

@@ -81,6 +81,9 @@ impl Job {
     /// Returns whether the tier has grown.
     pub(super) async fn upload(&self) -> Result<bool, BrokerError> {
         let Some(bytes) = self.due_bytes().await else { return Ok(false) };
+        if self.is_skipping().await {
+            return Ok(false);
+        }
         let bytes =
             bytes.saturating_mul(2).max(1 << 20).min(self.bucket.options.object_bytes).max(1);
         let _memory = self.bucket.reserve(bytes).await;
