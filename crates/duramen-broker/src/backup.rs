@@ -2,6 +2,8 @@
 //! progress of compaction.
 
 mod objects;
+mod pace;
+mod remaining;
 pub(crate) mod restore;
 mod security;
 
@@ -27,6 +29,8 @@ use crate::log::fetch::{PartitionName, Reader};
 use crate::topics::Topics;
 use crate::users::Users;
 
+use self::pace::Pace;
+pub use self::remaining::{RemainingTier, remaining_tier};
 pub use self::security::SecurityPage;
 
 /// A part of the list of all topics.
@@ -63,17 +67,18 @@ pub struct Backup {
     users: Arc<Users>,
     topics: Arc<Topics>,
     restore_steps: Semaphore,
+    pace: Pace,
 }
 
 impl Backup {
-    pub(crate) const fn new(
+    pub(crate) fn new(
         gate: Arc<Gate>,
         log: Arc<Log>,
         users: Arc<Users>,
         topics: Arc<Topics>,
     ) -> Self {
         let restore_steps = Semaphore::const_new(limits::RESTORE_STEPS_IN_PARALLEL);
-        Self { gate, log, users, topics, restore_steps }
+        Self { gate, log, users, topics, restore_steps, pace: Pace::default() }
     }
 
     /// Returns topics whose names follow `after`. The first page includes all changes that were

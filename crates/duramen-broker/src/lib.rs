@@ -49,7 +49,7 @@ pub use admin::moves::MoveRequest;
 pub use admin::sizes::ReplicaSize;
 pub use admin::topic_state::{FollowerState, PartitionState, ReplicaState, TopicState};
 pub use backup::restore::RestoreStep;
-pub use backup::{Backup, BackupState, CatalogPage, SecurityPage};
+pub use backup::{Backup, BackupState, CatalogPage, RemainingTier, SecurityPage, remaining_tier};
 pub use broker::Broker;
 pub use cold::{TierError, VerifiedTier, verify_tier};
 pub use deletion::{Confirmed, Deletion};

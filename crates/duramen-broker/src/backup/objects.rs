@@ -4,10 +4,11 @@ use bytes::Bytes;
 use duramen_boxed::boxed;
 use duramen_metadata::TierConfig;
 use duramen_raft::tier::List;
-use duramen_types::{ClusterId, FeatureLevel};
+use duramen_types::{ClusterId, FeatureLevel, Offset};
 use tokio::time::timeout;
 
 use super::Backup;
+use super::remaining::is_hole;
 use crate::access::authorize::{Operation, Resource};
 use crate::access::serving_node::ServingNode;
 use crate::access::session::Session;
@@ -59,7 +60,7 @@ impl Backup {
     pub async fn check_objects(&self, session: &Session, list: &[u8]) -> Result<(), BrokerError> {
         let local = self.gate.admit(session, Operation::Alter, Resource::Cluster)?;
         let list = decode_foreign(local, list)?;
-        read_newest(&self.log, &list)
+        check_readable(&self.log, &list)
             .await
             .map_err(|error| BrokerError::invalid("list", format!("is not readable: {error}")))
     }
@@ -76,11 +77,19 @@ pub(super) fn decode_foreign(local: &ServingNode, list: &[u8]) -> Result<List, B
     Ok(list)
 }
 
-/// Reads the last record of a list, which shows that the node's store has the objects.
-pub(super) async fn read_newest(log: &Log, list: &List) -> Result<(), TierError> {
-    if let Some(last) = list.items.last() {
-        let reading = Box::pin(log.cold.load(list, last.span.end.saturating_sub(1), list.end));
-        timeout(limits::TIER_READ_WAIT, reading).await.map_err(|_| TierError::Loading)??;
+/// Reads the last record of a list, or the first if the last is lost. Either shows that the node's
+/// store has the objects.
+pub(super) async fn check_readable(log: &Log, list: &List) -> Result<(), TierError> {
+    if list.items.is_empty() {
+        return Ok(());
     }
-    Ok(())
+    match read_at(log, list, list.end.saturating_sub(1)).await {
+        Err(error) if is_hole(&error) => read_at(log, list, list.offsets().start).await,
+        result => result,
+    }
+}
+
+async fn read_at(log: &Log, list: &List, offset: Offset) -> Result<(), TierError> {
+    let reading = Box::pin(log.cold.load(list, offset, offset.next()));
+    timeout(limits::TIER_READ_WAIT, reading).await.map_err(|_| TierError::Loading)?.map(drop)
 }

@@ -2,7 +2,8 @@
 //!
 //! A restore creates its topics with a mark that keeps clients, queues and retention away. Each step
 //! reads the committed state of a partition, and its entry is appended only directly after that
-//! state. So a repeated or concurrent step never stores anything twice.
+//! state. So a repeated or concurrent step never stores anything twice. A tiered topic is uploaded and
+//! trimmed meanwhile.
 
 use std::sync::Arc;
 
@@ -158,6 +159,9 @@ impl Backup {
             local.authorize_topic(session, Operation::Write, &name.topic, name.topic_id)?;
             local.metadata().state().require(FeatureLevel::EIGHT)?;
         }
+        if let RestoreStep::Batches(batches) = &step {
+            self.pace.admit(local, name, batches.len() as u64).await?;
+        }
         let mut target = Target::open(&self.log, local, name, is_import).await?;
         match step {
             RestoreStep::Imported(batches) => target.append_imported(batches).await?,
@@ -258,11 +262,19 @@ impl<'a> Target<'a> {
             return Err(invalid("needs a tiered topic: start every node with --tier URL"));
         }
         match self.group.tier() {
-            Some(known) if known.offsets() == list.offsets() => return Ok(()),
+            Some(known) if known.end >= list.end => {
+                // An earlier run has adopted the list, and uploads may have extended it.
+                if known.offsets().start == list.offsets().start {
+                    return Ok(());
+                }
+                return Err(invalid(
+                    "has another start than in the earlier run: delete the topic, and restore it again",
+                ));
+            }
             None if list.end == self.end_offset && list.end == self.group.local_start_offset() => {}
             _ => return Err(invalid("must follow a skip to its end")),
         }
-        objects::read_newest(self.log, &list).await?;
+        objects::check_readable(self.log, &list).await?;
         self.commit(Restored::Tier(Change::Adopt(Box::new(list)).encode())).await
     }
 
