@@ -167,7 +167,7 @@ impl Archive {
         for (place, number) in self.numbers().await?.into_iter().rev().enumerate() {
             if place < keep.get() || !has_whole {
                 let manifest = self.read_manifest(number).await?;
-                let is_whole = manifest.partitions().all(|(.., saved)| saved.left_out == 0);
+                let is_whole = manifest.partitions().all(|(.., saved)| saved.is_current());
                 has_whole |= is_whole;
                 if place < keep.get() || is_whole {
                     let needed = manifest.files();

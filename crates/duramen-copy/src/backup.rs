@@ -7,6 +7,7 @@ mod image;
 mod memory;
 mod needs;
 mod objects;
+mod outage;
 mod progress;
 mod readers;
 mod report;
@@ -14,6 +15,7 @@ mod restore;
 mod save;
 mod security;
 mod selection;
+mod stale;
 mod topology;
 mod transactions;
 
@@ -27,16 +29,18 @@ use duramen_command::error::CliError;
 use duramen_command::signals::Signals;
 use duramen_command::{output, values};
 
-pub use self::catalog::update_catalogs;
+pub use self::catalog::{CatalogState, update_catalogs};
 pub(crate) use self::check::verify;
 pub use self::memory::{BackupError, MemoryArchive, SavedRange};
 use self::progress::Progress;
+use self::save::Scope;
 use crate::archive::Archive;
 
 const BACKUP_EXAMPLES: &str = "\
 Examples:
   duramen backup /mnt/backups/duramen
   duramen backup s3://backups/duramen --keep 14 --security --json
+  duramen backup s3://backups/users --security-only
 
 Saves all topics, queues and offsets of consumer groups while the cluster runs. Each run adds a
 numbered backup and copies only what is new, also after an interruption. Run only one backup at a
@@ -54,6 +58,7 @@ Examples:
   duramen restore /mnt/backups/duramen --servers new-1:7650
   duramen restore s3://backups/duramen --number 12 --replicas 3
   duramen restore /mnt/backups/duramen --topic orders --topic invoices
+  duramen restore s3://backups/users --security-only
 
 Creates the saved topics, or those named with --topic, with their queues and group offsets. None of
 these topics may exist. Records keep their offsets, so consumers and workers continue. Clients
@@ -72,6 +77,9 @@ pub struct BackupArgs {
     destination: String,
     #[command(flatten)]
     options: SaveOptions,
+    /// Save only users, API keys, ACLs and quotas; such backups need a destination of their own
+    #[arg(long, conflicts_with_all = ["last_stable", "transaction_wait"])]
+    security_only: bool,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -101,6 +109,9 @@ pub struct RestoreArgs {
     source: String,
     #[command(flatten)]
     options: RestoreOptions,
+    /// Add only the saved users, API keys, ACLs and quotas, and leave all topics as they are
+    #[arg(long, conflicts_with_all = ["topics", "replicas"])]
+    security_only: bool,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -136,8 +147,10 @@ pub(crate) async fn backup(args: BackupArgs, context: Context) -> Result<(), Cli
         if !archive.make_private() {
             output::note("warning: other users can read the destination, and chmod has no effect");
         }
+        let scope = if args.security_only { Scope::Security } else { Scope::Everything };
         let summary =
-            save::run(&client, &archive, &args.options, &context.env, &Progress::shown()).await?;
+            save::run(&client, &archive, &args.options, scope, &context.env, &Progress::shown())
+                .await?;
         summary.print("saved", &context)
     };
     until_signal(&context, Box::pin(work)).await
@@ -157,8 +170,11 @@ pub(crate) async fn restore(args: RestoreArgs, context: Context) -> Result<(), C
             wanted = restore::begun_catalog(&client, &archive).await?;
         }
         let number = archive.select(wanted).await?;
-        let summary =
-            restore::run(&client, &archive, number, &args.options, &Progress::shown()).await?;
+        let summary = if args.security_only {
+            restore::security_only(&client, &archive, number, &Progress::shown()).await?
+        } else {
+            restore::run(&client, &archive, number, &args.options, &Progress::shown()).await?
+        };
         summary.print("restored", &context)
     };
     until_signal(&context, Box::pin(work)).await

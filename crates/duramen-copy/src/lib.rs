@@ -14,7 +14,8 @@ mod verify;
 pub use backup::BackupArgs;
 pub use backup::RestoreArgs;
 pub use backup::{
-    BackupError, MemoryArchive, RestoreOptions, SaveOptions, SavedRange, update_catalogs,
+    BackupError, CatalogState, MemoryArchive, RestoreOptions, SaveOptions, SavedRange,
+    update_catalogs,
 };
 pub use dump::DumpArgs;
 pub use import::ImportCommand;

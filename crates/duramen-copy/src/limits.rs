@@ -20,6 +20,16 @@ pub(crate) const FOLLOW_PATIENCE: Duration = Duration::from_secs(120);
 /// Partitions or files that a backup, a restore or a check works on at the same time.
 pub(crate) const BACKUP_JOBS: usize = 4;
 
+/// Partitions that a backup asks for their state at the same time. Those without a leader share
+/// their timeout.
+pub(crate) const BACKUP_QUESTIONS: usize = 64;
+
+/// How many timeouts a restore waits for uploads to free the disks: ten minutes by default.
+pub(crate) const RESTORE_UPLOAD_WAITS: u32 = 20;
+
+/// How often a catalog checks whether unavailable partitions have returned.
+pub(crate) const CATALOG_OUTAGE_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Bytes of batches in one call of a backup or a restore. A larger batch is sent alone.
 pub(crate) const BACKUP_CALL_BYTES: u32 = 1 << 20;
 
@@ -53,9 +63,6 @@ pub(crate) const MANIFEST_BYTES_MAX: u64 = 512 << 20;
 
 /// Exchanges or bindings in one call of a restore. The largest ones fit a small request.
 pub(crate) const RESTORED_TOPOLOGY_ITEMS: usize = 15;
-
-/// Bad objects that a restore names. `verify` names all.
-pub(crate) const OBJECTS_SHOWN: usize = 20;
 
 /// Catalogs that a tier keeps at least, so that a restore can finish while the next one is written.
 pub(crate) const CATALOGS_MIN: usize = 2;

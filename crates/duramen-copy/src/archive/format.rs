@@ -25,7 +25,7 @@ const MAGIC: &str = "duramen-backup 1 ";
 const MAGIC_WITH_OBJECTS: &str = "duramen-backup 2 ";
 
 /// Everything that one backup consists of.
-#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Manifest {
     /// 32 random hexadecimal digits.
     pub(crate) id: String,
@@ -41,6 +41,12 @@ pub(crate) struct Manifest {
     /// The topology of AMQP, from feature level 9. Before, it is in the labels of queues.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) topology: Vec<duramen_topology::Change>,
+    /// Whether the backup has nothing but `security`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) security_only: bool,
+    /// If a coordinator has not answered: the groups whose offsets come from an earlier catalog.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) stale_groups: Option<BTreeSet<String>>,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,6 +83,16 @@ pub(crate) struct SavedPartition {
     /// The objects with the records from `start`. The chunks then cover only the later records.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) objects: Option<Objects>,
+    /// Set if the partition was not available, so that the other fields come from an earlier catalog.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) stale: Option<Stale>,
+}
+
+/// The age of a partition that a catalog could not read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Stale {
+    /// The time of the last catalog that has read it. Without one, the partition is saved as empty.
+    pub(crate) time: Option<i64>,
 }
 
 /// The list of a partition's objects in the tier.
@@ -212,6 +228,11 @@ impl Manifest {
 }
 
 impl SavedPartition {
+    /// Whether it has all records that were committed when the backup began.
+    pub(crate) const fn is_current(&self) -> bool {
+        self.left_out == 0 && self.stale.is_none()
+    }
+
     /// Whether the objects and chunks leave no gap and no group is ahead of them.
     fn is_whole(&self) -> bool {
         let cover = |next, chunk: &Chunk| chunk.contains(next).then_some(chunk.end);
@@ -359,9 +380,10 @@ mod tests {
     fn optional_fields_and_files_of_users_have_fixed_bytes() {
         let partition = concat!(
             r#"]},"before":{"start":1,"compacted":2,"tombstones":3},"#,
-            r#""compacted":6,"tombstones":5,"left_out":4}]"#
+            r#""compacted":6,"tombstones":5,"left_out":4,"stale":{"time":7}}]"#
         );
-        let security = r#"{}}],"security":["8-00000000000000aa"]}"#;
+        let security =
+            r#"{}}],"security":["8-00000000000000aa"],"security_only":true,"stale_groups":["g"]}"#;
         let json = EXAMPLE.replace("]}}]", partition).replace("{}}]}", security);
         let bytes = Manifest::with_header(json.as_bytes());
         let manifest = Manifest::decode(&bytes).unwrap();

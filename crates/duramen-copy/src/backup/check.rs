@@ -85,7 +85,7 @@ pub(super) async fn run(archive: &Archive, progress: &Progress) -> Result<Findin
         }
         let offset_of = |content: Content| offsets.get(&content).copied();
         let losses = needs::describe_losses(&manifest, offset_of);
-        let bad = objects::problems(archive, &manifest, true, progress).await?;
+        let bad = objects::problems(archive, &manifest, progress).await?;
         if !losses.is_empty() || !bad.is_empty() || files.keys().any(|path| checked[path].is_some())
         {
             found.damaged.push(number);

@@ -20,6 +20,23 @@ use crate::archive::format::{BATCHES, Chunk, Content, LEDGERS, Objects, page_pat
 use crate::limits;
 use crate::packer::Packer;
 
+/// Which pass of a backup copies a partition.
+pub(super) enum Pass {
+    /// The readers are not saved yet.
+    First,
+    /// The saved readers may need the records from this offset on.
+    Last(u64),
+}
+
+/// The result of an attempt to copy a chunk.
+enum Copied {
+    Chunk(Chunk),
+    /// The batches were deleted.
+    Deleted,
+    /// The batches do not fill a chunk, and are left to the next pass.
+    Postponed,
+}
+
 pub(super) struct Copier<'a> {
     admin: BackupAdmin,
     archive: &'a Archive,
@@ -104,22 +121,29 @@ impl<'a> Copier<'a> {
 
     /// Extends an image, or begins one, up to the last stable offset of `log`. The result starts
     /// later if records are deleted before they are copied. It ends later if compaction has passed
-    /// that offset, because later records may then replace removed ones. Saved readers may need the
-    /// records from `needed` on.
+    /// that offset, because later records may then replace removed ones. The first pass of a catalog
+    /// leaves out an incomplete last chunk, so that a slow partition costs only one request.
     pub(super) async fn batches(
         &self,
         partition: &NamedPartition,
         earlier: Option<Image>,
-        needed: u64,
+        pass: Pass,
         log: &LogState,
     ) -> Result<Image, CliError> {
         let dir = partition_dir(partition.topic_id, partition.partition.get());
-
+        let (needed, may_postpone) = match pass {
+            Pass::First => (u64::MAX, self.archive.tier.is_some()),
+            Pass::Last(needed) => (needed, false),
+        };
         let (mut image, mut known) = match earlier {
             Some(image) => {
                 (self.skip_uploaded(partition, image, needed, log).await?, BTreeSet::new())
             }
-            None => (self.begin(partition, log).await?, self.reusable(partition, &dir, log).await?),
+            None => {
+                let image = self.begin(partition, log).await?;
+                let known = self.reusable(partition, &dir, &image, log).await?;
+                (image, known)
+            }
         };
         let (mut end, mut restarts) = (log.last_stable_offset, 0);
         while image.saved.end < end {
@@ -132,7 +156,12 @@ impl<'a> Copier<'a> {
                 continue;
             }
             let until = known.first().map_or(end, |next| next.start.min(end));
-            let chunk = self.copy_chunk(partition, &dir, from..until).await?;
+            let must_fill = may_postpone && until == end;
+            let chunk = match self.copy_chunk(partition, &dir, from..until, must_fill).await? {
+                Copied::Chunk(chunk) => Some(chunk),
+                Copied::Deleted => None,
+                Copied::Postponed => break,
+            };
             let current = self.state(partition).await?;
             end = end.max(current.compacted_offset);
             match chunk {
@@ -201,9 +230,14 @@ impl<'a> Copier<'a> {
         &self,
         partition: &NamedPartition,
         dir: &str,
+        image: &Image,
         log: &LogState,
     ) -> Result<BTreeSet<Chunk>, CliError> {
-        let known = self.chunks.borrow().get(dir).cloned().unwrap_or_default();
+        let mut known = self.chunks.borrow().get(dir).cloned().unwrap_or_default();
+        if let Some(objects) = &image.saved.objects {
+            // The check of an uploaded chunk could need a request to the tier.
+            known.retain(|chunk| chunk.end > objects.offsets().end);
+        }
         let Some(&newest) = known.iter().max_by_key(|chunk| chunk.end) else { return Ok(known) };
         let start = log.log_start_offset;
         if newest.end < start && start < log.last_stable_offset {
@@ -244,13 +278,14 @@ impl<'a> Copier<'a> {
             && self.archive.read_chunk(dir, chunk).await?.last().is_some_and(is_empty))
     }
 
-    /// Copies the first batches of a range into one file. Returns `None` if they were deleted.
+    /// Copies the first batches of a range into one file.
     async fn copy_chunk(
         &self,
         partition: &NamedPartition,
         dir: &str,
         range: Range<u64>,
-    ) -> Result<Option<Chunk>, CliError> {
+        must_fill: bool,
+    ) -> Result<Copied, CliError> {
         let (mut packer, mut last) = (Packer::new(range.start), None);
         let is_full = |it: &Packer| it.end() >= range.end || it.size() >= limits::CHUNK_BYTES;
         while !is_full(&packer) {
@@ -266,7 +301,12 @@ impl<'a> Copier<'a> {
                 last = Some(batch);
             }
         }
-        let Some(last_batch) = last.map(|batch| xxh3_64(batch.bytes())) else { return Ok(None) };
+        let Some(last_batch) = last.map(|batch| xxh3_64(batch.bytes())) else {
+            return Ok(Copied::Deleted);
+        };
+        if must_fill && packer.end() >= range.end && packer.size() < limits::CHUNK_BYTES {
+            return Ok(Copied::Postponed);
+        }
         let (start, end, file) = (packer.start(), packer.end(), packer.finish());
         let chunk = Chunk { start, end, last_batch, content: Content::of(&file) };
         chunk.batches(file.clone()).map_err(|problem| invalid(partition, problem))?;
@@ -274,7 +314,7 @@ impl<'a> Copier<'a> {
             self.write(&chunk.path(dir), file).await?;
             self.chunks.borrow_mut().entry(dir.to_owned()).or_default().insert(chunk);
         }
-        Ok(Some(chunk))
+        Ok(Copied::Chunk(chunk))
     }
 
     /// Returns the batch with an offset and some later ones, or nothing if it is not in the log.

@@ -54,7 +54,9 @@ impl MemoryArchive {
         options: &SaveOptions,
     ) -> Result<u32, BackupError> {
         let progress = Progress::hidden();
-        let saved = Box::pin(save::run(client, &self.0, options, env, &progress)).await;
+        let saved =
+            Box::pin(save::run(client, &self.0, options, save::Scope::Everything, env, &progress))
+                .await;
         Ok(saved.map_err(failed)?.number)
     }
 

@@ -11,6 +11,7 @@ use std::ops::Range;
 use duramen_env::planted::{Planted, is_planted};
 use duramen_report::numbers::count;
 
+use super::stale;
 use crate::archive::format::{Chunk, Content, Manifest, SavedPartition, SavedTopic};
 
 /// A group or a queue, with its name.
@@ -85,7 +86,7 @@ pub(super) fn describe_possible_losses(
     })
 }
 
-/// Describes what `--last-stable` has left out.
+/// Describes what is left out behind open transactions, and what is stale.
 pub(super) fn describe_left_out(manifest: &Manifest) -> Vec<String> {
     let cut = manifest.partitions().filter(|(.., saved)| saved.left_out > 0);
     let describe = |(topic, partition, saved): (&SavedTopic, u32, &SavedPartition)| {
@@ -98,7 +99,7 @@ pub(super) fn describe_left_out(manifest: &Manifest) -> Vec<String> {
             saved.end.saturating_add(saved.left_out - 1)
         )
     };
-    cut.map(describe).collect()
+    cut.map(describe).chain(stale::describe(manifest)).collect()
 }
 
 /// Returns a sentence for each reader with a finding: the first one, and the number of the others.

@@ -52,6 +52,15 @@ impl Progress {
         }
     }
 
+    /// Reports what a backup or a restore lacks.
+    pub(super) fn warn(&self, text: &str) {
+        if self.is_shown {
+            self.note(text);
+        } else {
+            tracing::warn!("{text}");
+        }
+    }
+
     /// Runs a few jobs at a time and shows how many are done. Returns their results in any order.
     pub(super) async fn run_jobs<I, T, F: Future<Output = Result<T, CliError>>>(
         &self,
@@ -59,9 +68,20 @@ impl Progress {
         items: impl IntoIterator<Item = I>,
         job: impl Fn(I) -> F,
     ) -> Result<Vec<T>, CliError> {
+        self.run_at_once(limits::BACKUP_JOBS, what, items, job).await
+    }
+
+    /// Like [`Self::run_jobs`], with this many jobs at a time.
+    pub(super) async fn run_at_once<I, T, F: Future<Output = Result<T, CliError>>>(
+        &self,
+        count: usize,
+        what: &str,
+        items: impl IntoIterator<Item = I>,
+        job: impl Fn(I) -> F,
+    ) -> Result<Vec<T>, CliError> {
         let items: Vec<I> = items.into_iter().collect();
         let (total, mut results) = (items.len(), Vec::new());
-        let mut jobs = futures::stream::iter(items).map(job).buffer_unordered(limits::BACKUP_JOBS);
+        let mut jobs = futures::stream::iter(items).map(job).buffer_unordered(count);
         loop {
             self.show(format!("{} of {total} {what}", results.len()));
             let Some(result) = jobs.try_next().await? else { return Ok(results) };

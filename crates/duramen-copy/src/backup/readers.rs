@@ -1,11 +1,13 @@
 //! Saves how far the groups and queues have read.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_client::{Client, ErrorCode, NamedPartition, PartitionId, TopicId};
 use duramen_command::error::CliError;
 
 use super::copy::Copier;
+use super::outage::Outage;
 use super::progress::Progress;
 use crate::archive::format::{Content, Removed, SavedQueue};
 use crate::limits;
@@ -13,6 +15,15 @@ use crate::limits;
 /// The committed offsets and their metadata, by partition and group. The key has no name, because
 /// a coordinator may not know the name of a new topic yet.
 pub(super) type Offsets = BTreeMap<(TopicId, PartitionId), BTreeMap<String, (u64, String)>>;
+
+/// What the coordinators have answered.
+pub(super) struct Groups {
+    pub(super) offsets: Offsets,
+    /// The names of the groups that were read.
+    pub(super) read: BTreeSet<String>,
+    /// Whether the cluster has no other groups.
+    pub(super) is_complete: bool,
+}
 
 /// The saved ledgers of a partition.
 #[derive(Default)]
@@ -38,7 +49,11 @@ pub(super) async fn list_queues(client: &Client) -> Result<Vec<SavedQueue>, CliE
     Ok(queues.collect())
 }
 
-pub(super) async fn read_groups(client: &Client, progress: &Progress) -> Result<Offsets, CliError> {
+pub(super) async fn read_groups(
+    client: &Client,
+    outage: &Outage<'_>,
+    progress: &Progress,
+) -> Result<Groups, CliError> {
     let mut list = client.groups().list().await?;
     // Each call waits for about one election.
     for _ in 0..limits::BACKUP_ATTEMPTS {
@@ -46,16 +61,25 @@ pub(super) async fn read_groups(client: &Client, progress: &Progress) -> Result<
             list = client.groups().list().await?;
         }
     }
-    if !list.shards_missing.is_empty() {
+    let is_complete = &Cell::new(list.shards_missing.is_empty());
+    if !is_complete.get() && !outage.is_tolerated {
         return Err(CliError::Failed(
             "some consumer groups have no coordinator: see `duramen doctor`".into(),
         ));
     }
     let groups = progress.run_jobs("groups", list.groups, |it| async move {
-        unless_deleted(client.groups().describe(&it.group).await.map_err(CliError::from))
+        match client.groups().describe(&it.group).await.map_err(CliError::from) {
+            Err(error) if outage.excuses(&error) => {
+                is_complete.set(false);
+                Ok(None)
+            }
+            described => unless_deleted(described),
+        }
     });
     let mut offsets = Offsets::new();
+    let mut read = BTreeSet::new();
     for group in groups.await?.into_iter().flatten() {
+        read.insert(group.group.clone());
         for found in group.partitions {
             let Some(committed) = found.committed else { continue };
             let key = (found.partition.topic_id, found.partition.partition);
@@ -63,19 +87,22 @@ pub(super) async fn read_groups(client: &Client, progress: &Progress) -> Result<
             offsets.entry(key).or_default().insert(group.group.clone(), committed);
         }
     }
-    Ok(offsets)
+    Ok(Groups { offsets, read, is_complete: is_complete.get() })
 }
 
 /// Copies the ledgers of the partitions. Removes from `queues` what was deleted meanwhile.
 pub(super) async fn copy_ledgers(
     copier: &Copier<'_>,
+    outage: &Outage<'_>,
     progress: &Progress,
     partitions: impl Iterator<Item = NamedPartition>,
     queues: &mut Vec<SavedQueue>,
 ) -> Result<AllLedgers, CliError> {
     let listed = queues.as_slice();
-    let copied = progress.run_jobs("ledgers", partitions, |it| copy_partition(copier, it, listed));
-    let mut ledgers = copied.await?.into_iter().collect();
+    let copied = progress.run_jobs("ledgers", partitions, |it| async move {
+        outage.unless_down(&it, Box::pin(copy_partition(copier, it.clone(), listed))).await
+    });
+    let mut ledgers = copied.await?.into_iter().flatten().collect();
     forget_deleted(queues, &mut ledgers);
     Ok(ledgers)
 }

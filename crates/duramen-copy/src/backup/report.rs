@@ -35,14 +35,41 @@ pub(super) struct Summary {
     security: bool,
     /// The offsets behind open transactions that are not saved.
     left_out: Vec<LeftOut>,
+    /// The partitions that a catalog could not read.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    stale: Vec<StalePartition>,
+    /// The groups that have the offsets of an earlier catalog.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stale_groups: Option<BTreeSet<String>>,
+    /// The oldest offsets, which a restore has skipped because their objects are gone.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    gone: Vec<LeftOut>,
+    /// The restored offsets whose object or page was found to be missing or damaged.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unreadable: Vec<LeftOut>,
 }
 
 #[derive(Debug, Serialize)]
-struct LeftOut {
+pub(super) struct LeftOut {
+    pub(super) topic: String,
+    pub(super) partition: u32,
+    pub(super) start: u64,
+    pub(super) end: u64,
+}
+
+/// What a restore has not found in the tier.
+#[derive(Default)]
+pub(super) struct Missing {
+    pub(super) gone: Vec<LeftOut>,
+    pub(super) unreadable: Vec<LeftOut>,
+}
+
+#[derive(Debug, Serialize)]
+struct StalePartition {
     topic: String,
     partition: u32,
-    start: u64,
-    end: u64,
+    /// When its state was saved, if it ever was.
+    time: Option<String>,
 }
 
 impl Summary {
@@ -54,6 +81,10 @@ impl Summary {
             partition,
             start: saved.end,
             end: saved.end.saturating_add(saved.left_out),
+        });
+        let stale = manifest.partitions().filter_map(|(topic, partition, saved)| {
+            let time = saved.stale?.time.map(|it| time::show(Timestamp::from_millis(it)));
+            Some(StalePartition { topic: topic.name.clone(), partition, time })
         });
         Self {
             number,
@@ -71,7 +102,15 @@ impl Summary {
                 .reduce(u64::saturating_add),
             security: manifest.security.is_some(),
             left_out: left_out.collect(),
+            stale: stale.collect(),
+            stale_groups: manifest.stale_groups.clone(),
+            gone: Vec::new(),
+            unreadable: Vec::new(),
         }
+    }
+
+    pub(super) fn without(self, Missing { gone, unreadable }: Missing) -> Self {
+        Self { gone, unreadable, ..self }
     }
 
     pub(super) fn print(&self, verb: &str, context: &Context) -> Result<(), CliError> {
@@ -100,6 +139,16 @@ impl fmt::Display for Summary {
         }
         if self.security {
             write!(f, ", with users, ACLs and quotas")?;
+        }
+        if !self.stale.is_empty() {
+            write!(f, ", {}", count(self.stale.len() as u64, "stale partition"))?;
+        }
+        if !self.gone.is_empty() {
+            let partitions = count(self.gone.len() as u64, "partition");
+            write!(f, ", without the oldest records of {partitions}")?;
+        }
+        if !self.unreadable.is_empty() {
+            write!(f, ", {}", count(self.unreadable.len() as u64, "unreadable range"))?;
         }
         match self.left_out.len() as u64 {
             0 => Ok(()),

@@ -8,8 +8,11 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
 use duramen_broker::SCHEMAS_TOPIC;
-use duramen_client::{Client, ErrorCode, GroupOffset, NamedPartition, Offset, QueueChange};
+use duramen_client::{
+    Client, ClientError, ErrorCode, GroupOffset, NamedPartition, Offset, QueueChange,
+};
 use duramen_command::error::CliError;
+use duramen_metadata::TierConfig;
 use duramen_proto::v1::restore_partition_request::Step;
 use duramen_proto::v1::{self, CatalogTopic};
 use duramen_queue::PageOutline;
@@ -45,6 +48,11 @@ pub(super) async fn run(
     progress: &Progress,
 ) -> Result<Summary, CliError> {
     let mut manifest = archive.read_manifest(number).await?;
+    if manifest.security_only {
+        return Err(CliError::Failed(
+            "this backup has only users, ACLs and quotas: restore it with --security-only".into(),
+        ));
+    }
     let mut users = Vec::new();
     if options.security {
         users = security::read(archive, &manifest).await?;
@@ -56,8 +64,9 @@ pub(super) async fn run(
         topology::migrate(&mut manifest);
     }
     let selection = &select(&mut manifest, options, &Existing::read(client).await?, progress)?;
+    let missing = Box::pin(objects::skip_gone(archive, &mut manifest, progress)).await?;
     let manifest = &manifest;
-    Box::pin(objects::check_adoptable(client, archive, manifest, progress)).await?;
+    Box::pin(objects::check_adoptable(client, archive, manifest)).await?;
     let doubts = needs::describe_possible_losses(manifest, |_| None, |_| 0);
     needs::describe_left_out(manifest).iter().chain(&doubts).for_each(|text| progress.note(text));
     let restore = Restore { client, archive, manifest, selection, progress };
@@ -68,7 +77,22 @@ pub(super) async fn run(
         );
     })?;
     security::restore(client, &users, progress).await?;
-    Ok(Summary::of(number, manifest, Some(progress.bytes())))
+    Ok(Summary::of(number, manifest, Some(progress.bytes())).without(missing))
+}
+
+/// Restores the users, API keys, ACLs and quotas of any backup that has them, and nothing else.
+pub(super) async fn security_only(
+    client: &Client,
+    archive: &Archive,
+    number: u32,
+    progress: &Progress,
+) -> Result<Summary, CliError> {
+    let Manifest { time, security, .. } = archive.read_manifest(number).await?;
+    let manifest = Manifest { time, security, ..Manifest::default() };
+    let users = security::read(archive, &manifest).await?;
+    security::check_permission(client).await?;
+    security::restore(client, &users, progress).await?;
+    Ok(Summary::of(number, &manifest, Some(progress.bytes())))
 }
 
 /// Returns the number of the catalog from which the cluster has topics. A repeated restore
@@ -119,13 +143,11 @@ impl Restore<'_> {
         client.backup().catalog().await?;
         let all = || {
             topics.iter().flat_map(|(saved, new)| {
-                partitions(new)
-                    .zip(&saved.partitions)
-                    .map(|(target, it)| (saved.id.as_str(), target, it))
+                partitions(new).zip(&saved.partitions).map(|(target, it)| (*saved, target, it))
             })
         };
         progress
-            .run_jobs("partitions", all(), |(id, target, it)| self.fill(id, target, it))
+            .run_jobs("partitions", all(), |(topic, target, it)| self.fill(topic, target, it))
             .await?;
         let mut groups = BTreeMap::<&str, Vec<GroupOffset>>::new();
         for (_, target, saved) in all() {
@@ -206,14 +228,14 @@ impl Restore<'_> {
         }
     }
 
-    /// Restores the batches and ledgers of a partition. `topic_id` is that of the old cluster.
+    /// Restores the batches and ledgers of a partition.
     async fn fill(
         &self,
-        topic_id: &str,
+        topic: &SavedTopic,
         target: NamedPartition,
         saved: &SavedPartition,
     ) -> Result<(), CliError> {
-        let dir = partition_dir(topic_id, target.partition.get());
+        let dir = partition_dir(&topic.id, target.partition.get());
         // The log starts with a whole batch, even if a client has deleted some of its records.
         let mut base = saved.start;
         if let Some(objects) = &saved.objects {
@@ -229,13 +251,10 @@ impl Restore<'_> {
             end = self.execute(&target, Step::SkipTo(base)).await?;
         }
         if let Some(objects) = &saved.objects {
-            // A longer log shows that an earlier run has adopted them.
-            if end == base {
-                end = self.execute(&target, Step::Adopt(objects.0.encode())).await?;
-            }
+            end = self.execute(&target, Step::Adopt(objects.0.encode())).await?;
             base = objects.offsets().start;
         }
-        self.append(&target, &dir, saved, end).await?;
+        self.append(topic, &target, &dir, saved, end).await?;
         self.import_pages(&target, saved).await?;
         let delete_before = if base < saved.start { saved.start } else { 0 };
         let complete = v1::CompletePartition { end_offset: saved.end, delete_before };
@@ -245,6 +264,7 @@ impl Restore<'_> {
     /// Appends the saved batches from the offset `end`.
     async fn append(
         &self,
+        topic: &SavedTopic,
         target: &NamedPartition,
         dir: &str,
         saved: &SavedPartition,
@@ -256,6 +276,9 @@ impl Restore<'_> {
                 return Ok(end);
             }
             self.progress.add(bytes.len());
+            if TierConfig::is_enabled(&topic.settings) {
+                return self.execute_patiently(target, Step::Batches(bytes)).await;
+            }
             self.execute(target, Step::Batches(bytes)).await
         };
         let mut packer = Packer::new(end);
@@ -302,6 +325,23 @@ impl Restore<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Repeats a step that may wait for an upload, which can outlast the timeout of a call.
+    async fn execute_patiently(
+        &self,
+        target: &NamedPartition,
+        step: Step,
+    ) -> Result<u64, CliError> {
+        for _ in 1..limits::RESTORE_UPLOAD_WAITS {
+            match self.execute(target, step.clone()).await {
+                Err(CliError::Client(error @ ClientError::Timeout { .. })) => {
+                    self.progress.note(&format!("{target}: {error}; retrying"));
+                }
+                result => return result,
+            }
+        }
+        self.execute(target, step).await
     }
 
     /// Returns the end of the partition after a step.

@@ -12,6 +12,7 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use duramen_broker::SCHEMAS_TOPIC;
 use duramen_client::{Client, NamedPartition, PartitionId, TopicId};
@@ -19,13 +20,16 @@ use duramen_command::error::CliError;
 use duramen_env::Env;
 use duramen_env::planted::{Planted, is_planted};
 use duramen_proto::v1::CatalogTopic;
+use tokio::time::Instant;
 
-use super::copy::Copier;
+use super::copy::{Copier, Pass};
 use super::image::Image;
+use super::outage::Outage;
 use super::progress::Progress;
-use super::readers::{self, AllLedgers, Offsets, unless_deleted};
+use super::readers::{self, AllLedgers, Offsets};
 use super::report::Summary;
-use super::transactions::Waiter;
+use super::stale::Previous;
+use super::transactions::{End, Waiter};
 use super::{SaveOptions, needs, objects, security, topology};
 use crate::archive::Archive;
 use crate::archive::format::{Manifest, SavedPartition, SavedTopic};
@@ -39,51 +43,102 @@ struct Backup<'a> {
     progress: &'a Progress,
     copier: Copier<'a>,
     waiter: Waiter<'a>,
+    outage: Outage<'a>,
+    previous: Previous,
     /// What the earlier passes have copied.
     images: RefCell<BTreeMap<NamedPartition, Image>>,
     /// The partitions that have lost records during an attempt. The next one copies them first.
     urgent: RefCell<BTreeSet<NamedPartition>>,
 }
 
+/// What a run saves.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scope {
+    /// All partitions and groups. The run fails without one of them.
+    Everything,
+    /// The partitions and groups that are available after this wait. Others keep their saved state.
+    Available(Duration),
+    /// Only users, API keys, ACLs and quotas.
+    Security,
+}
+
 pub(super) async fn run(
     client: &Client,
     archive: &Archive,
     options: &SaveOptions,
+    scope: Scope,
     env: &Env,
     progress: &Progress,
 ) -> Result<Summary, CliError> {
-    let previous = archive.numbers().await?.pop_last();
-    if let Some(number) = previous
-        && archive.read_manifest(number).await?.cluster != client.cluster_id().to_string()
-    {
-        return Err(CliError::Failed(
-            "the destination has backups of another cluster: use a new one".into(),
-        ));
+    let security_only = scope == Scope::Security;
+    let newest = archive.numbers().await?.pop_last();
+    let mut previous = Previous::default();
+    if let Some(number) = newest {
+        let manifest = archive.read_manifest(number).await?;
+        check_destination(client, &manifest, security_only)?;
+        previous = Previous::of(manifest);
     }
-    let number = previous.unwrap_or(0).saturating_add(1);
+    let number = newest.unwrap_or(0).saturating_add(1);
     if options.security {
         security::check_permission(client).await?;
     }
-    let backup = Backup {
-        client,
-        env,
-        progress,
-        copier: Copier::new(client.backup(), archive, progress).await?,
-        waiter: Waiter::new(client, env, options, progress),
-        images: RefCell::default(),
-        urgent: RefCell::default(),
+    let mut manifest = if security_only {
+        Manifest { security_only, ..empty_manifest(client, env) }
+    } else {
+        let outage = match scope {
+            Scope::Available(wait) => Box::pin(Outage::tolerated(client, wait)).await?,
+            _ => Outage::not_tolerated(client),
+        };
+        let backup = Backup {
+            client,
+            env,
+            progress,
+            copier: Copier::new(client.backup(), archive, progress).await?,
+            waiter: Waiter::new(client, env, options, progress),
+            outage,
+            previous,
+            images: RefCell::default(),
+            urgent: RefCell::default(),
+        };
+        Box::pin(backup.copy_cluster()).await?
     };
-    let mut manifest = Box::pin(backup.copy_cluster()).await?;
-    if options.security {
+    if options.security || security_only {
         manifest.security = Some(security::save(client, archive, progress).await?);
     }
     objects::check_settings(&manifest)?;
     let files = archive.complete(number, &manifest).await?;
-    needs::describe_left_out(&manifest).iter().for_each(|text| progress.note(text));
+    needs::describe_left_out(&manifest).iter().for_each(|text| progress.warn(text));
     if let Some(keep) = options.keep {
         archive.prune(keep, files).await?;
     }
     Ok(Summary::of(number, &manifest, Some(progress.bytes())))
+}
+
+fn check_destination(
+    client: &Client,
+    newest: &Manifest,
+    security_only: bool,
+) -> Result<(), CliError> {
+    let found = if newest.cluster != client.cluster_id().to_string() {
+        "of another cluster"
+    } else if newest.security_only == security_only {
+        return Ok(());
+    } else if security_only {
+        // `--keep` would delete one kind of backup in favour of the other.
+        "with records"
+    } else {
+        "of --security-only"
+    };
+    Err(CliError::Failed(format!("the destination has backups {found}: use a new one")))
+}
+
+fn empty_manifest(client: &Client, env: &Env) -> Manifest {
+    Manifest {
+        id: format!("{:016x}{:016x}", env.random.next_u64(), env.random.next_u64()),
+        cluster: client.cluster_id().to_string(),
+        time: env.clock.now().as_millis(),
+        ..Manifest::default()
+    }
 }
 
 /// The result of one attempt to save the readers and their records.
@@ -95,13 +150,18 @@ enum Attempt {
 
 impl Backup<'_> {
     async fn copy_cluster(&self) -> Result<Manifest, CliError> {
-        let topics = catalog(self.client).await?.0;
+        let topics = self.catalog().await?.0;
+        if self.outage.is_tolerated {
+            // This finds the partitions that do not answer, many at a time.
+            self.find_ends(&topics).await?;
+        }
         let first = topics.iter().flat_map(partitions);
         let copying = self.progress.run_jobs("partitions", first, |it| async move {
             let copying = async {
-                self.copier.batches(&it, None, u64::MAX, &self.copier.state(&it).await?).await
+                self.copier.batches(&it, None, Pass::First, &self.copier.state(&it).await?).await
             };
-            Ok(unless_deleted(copying.await)?.map(|image| (it, image)))
+            let image = self.outage.unless_down(&it, Box::pin(copying)).await?;
+            Ok(image.map(|image| (it, image)))
         });
         self.images.replace(copying.await?.into_iter().flatten().collect());
         let mut attempts = 1;
@@ -124,24 +184,31 @@ impl Backup<'_> {
 
     /// Reads the queues and groups, and then copies the ends of the partitions.
     async fn attempt(&self) -> Result<Attempt, CliError> {
-        let (client, progress, time) =
-            (self.client, self.progress, self.env.clock.now().as_millis());
-        let (topics, mut queues) = (catalog(client).await?.0, readers::list_queues(client).await?);
+        let Self { client, progress, outage, .. } = self;
+        let empty = empty_manifest(client, self.env);
+        let (topics, mut queues) = (self.catalog().await?.0, readers::list_queues(client).await?);
         let all = topics.iter().flat_map(partitions);
-        let ledgers = &readers::copy_ledgers(&self.copier, progress, all, &mut queues).await?;
-        let offsets = &readers::read_groups(client, progress).await?;
+        let ledgers =
+            &readers::copy_ledgers(&self.copier, outage, progress, all, &mut queues).await?;
+        let mut groups = readers::read_groups(client, outage, progress).await?;
+        let stale_groups = self.previous.complete(&mut groups);
+        let offsets = &groups.offsets;
         // Consumers and workers may have written their results to new partitions.
-        let (mut topics, producer_id_end) = catalog(client).await?;
+        let (mut topics, producer_id_end) = self.catalog().await?;
         topics.retain(|topic| topic.name != SCHEMAS_TOPIC);
         let mut saved = self.copy_ends(&topics, ledgers, offsets).await?;
-        let schemas = catalog(client).await?.0.into_iter().find(|it| it.name == SCHEMAS_TOPIC);
+        let schemas = self.catalog().await?.0.into_iter().find(|it| it.name == SCHEMAS_TOPIC);
         saved.extend(self.copy_ends(schemas.as_slice(), ledgers, offsets).await?);
         let missed_group = self.find_missed_group(&saved).await?;
         let topics = schemas.into_iter().chain(topics).filter_map(|topic| {
+            let take = |it: NamedPartition| {
+                if outage.contains(&it) {
+                    return Some(self.previous.partition(&topic, it.partition, &queues));
+                }
+                saved.remove(&it)
+            };
             Some(SavedTopic {
-                partitions: partitions(&topic)
-                    .map(|it| saved.remove(&it))
-                    .collect::<Option<_>>()?,
+                partitions: partitions(&topic).map(take).collect::<Option<_>>()?,
                 id: TopicId::from_slice(&topic.id)?.to_string(),
                 name: topic.name,
                 replicas: topic.replication_factor,
@@ -151,15 +218,28 @@ impl Backup<'_> {
         let topics: Vec<_> = topics.collect();
         let names: BTreeSet<_> = topics.iter().map(|topic| &topic.name).collect();
         queues.iter_mut().for_each(|queue| queue.topics.retain(|name, _| names.contains(name)));
-        let random = &self.env.random;
-        let id = format!("{:016x}{:016x}", random.next_u64(), random.next_u64());
-        let (cluster, security) = (client.cluster_id().to_string(), None);
         let topology = topology::export(client).await?;
         let manifest =
-            Manifest { id, cluster, time, producer_id_end, topics, queues, security, topology };
+            Manifest { producer_id_end, topics, queues, topology, stale_groups, ..empty };
         let losses = needs::describe_losses(&manifest, |page| self.copier.first_needed(page));
         let loss = losses.into_iter().next().or(missed_group);
         Ok(loss.map_or_else(|| Attempt::Complete(Box::new(manifest)), Attempt::Incomplete))
+    }
+
+    /// Returns the high watermarks of the available partitions, in their order.
+    async fn find_ends(
+        &self,
+        topics: &[CatalogTopic],
+    ) -> Result<Vec<(NamedPartition, End)>, CliError> {
+        let all = topics.iter().flat_map(partitions);
+        let ask = |it| async move {
+            let log = self.outage.unless_down(&it, self.copier.state(&it)).await?;
+            Ok(log.map(|log| (it, End { offset: log.high_watermark, seen_at: Instant::now() })))
+        };
+        let ends = self.progress.run_at_once(limits::BACKUP_QUESTIONS, "partitions", all, ask);
+        let mut ends: Vec<_> = ends.await?.into_iter().flatten().collect();
+        ends.sort_by(|one, other| one.0.cmp(&other.0));
+        Ok(ends)
     }
 
     /// Extends the partitions of topics to their high watermarks, and adds their readers.
@@ -169,12 +249,13 @@ impl Backup<'_> {
         ledgers: &AllLedgers,
         offsets: &Offsets,
     ) -> Result<Partitions, CliError> {
-        let mut all: Vec<_> = topics.iter().flat_map(partitions).collect();
-        all.sort_by_key(|it| !self.urgent.borrow().contains(it));
-        let saved = self.progress.run_jobs("partitions", all, |it| async move {
+        let mut all = self.find_ends(topics).await?;
+        all.sort_by_key(|(it, _)| !self.urgent.borrow().contains(it));
+        let saved = self.progress.run_jobs("partitions", all, |(it, end)| async move {
             let (before, pages) =
                 ledgers.get(&it).map(|it| (it.before, it.pages.clone())).unwrap_or_default();
-            let Some(mut saved) = unless_deleted(self.copy_end(&it, before.start).await)? else {
+            let copying = Box::pin(self.copy_end(&it, before.start, end));
+            let Some(mut saved) = self.outage.unless_down(&it, copying).await? else {
                 return Ok(None);
             };
             (saved.before, saved.ledgers) = (Some(before), pages);
@@ -191,13 +272,14 @@ impl Backup<'_> {
         &self,
         partition: &NamedPartition,
         start: u64,
+        end: End,
     ) -> Result<SavedPartition, CliError> {
-        let (log, end) = self.waiter.wait(&self.copier, partition).await?;
+        let log = self.waiter.wait(&self.copier, partition, end).await?;
         let earlier = self.images.borrow_mut().remove(partition).and_then(|it| it.trimmed(start));
         let earlier = earlier.filter(|_| !is_planted(Planted::BackupIgnoresNeededRecords));
         let needed = earlier.as_ref().map_or(log.log_start_offset, |it| it.saved.start);
-        let image = self.copier.batches(partition, earlier, needed, &log).await?;
-        let left_out = end.saturating_sub(image.saved.end);
+        let image = self.copier.batches(partition, earlier, Pass::Last(needed), &log).await?;
+        let left_out = end.offset.saturating_sub(image.saved.end);
         let saved = SavedPartition { left_out, ..image.saved.clone() };
         self.images.borrow_mut().insert(partition.clone(), image);
         Ok(saved)
@@ -211,7 +293,7 @@ impl Backup<'_> {
             return Ok(None);
         }
         self.urgent.borrow_mut().extend(lossy.iter().map(|(name, _)| (*name).clone()));
-        let offsets = readers::read_groups(self.client, self.progress).await?;
+        let offsets = readers::read_groups(self.client, &self.outage, self.progress).await?.offsets;
         Ok(lossy.into_iter().find_map(|(name, saved)| {
             let mut groups = offsets.get(&(name.topic_id, name.partition))?.keys();
             let group = groups.find(|group| !saved.groups.contains_key(*group))?;
@@ -220,18 +302,20 @@ impl Backup<'_> {
             ))
         }))
     }
-}
 
-/// Returns all topics, and the end of the producer ids.
-async fn catalog(client: &Client) -> Result<(Vec<CatalogTopic>, u64), CliError> {
-    let catalog = client.backup().catalog().await?;
-    if let Some(topic) = catalog.topics.iter().find(|topic| topic.restoring) {
-        return Err(CliError::Failed(format!(
-            "topic {:?} is being restored: finish the restore, or delete the topic",
-            topic.name
-        )));
+    /// Returns all topics, and the end of the producer ids.
+    async fn catalog(&self) -> Result<(Vec<CatalogTopic>, u64), CliError> {
+        let catalog = self.client.backup().catalog().await?;
+        if let Some(topic) = catalog.topics.iter().find(|topic| topic.restoring)
+            && !self.outage.is_tolerated
+        {
+            return Err(CliError::Failed(format!(
+                "topic {:?} is being restored: finish the restore, or delete the topic",
+                topic.name
+            )));
+        }
+        Ok((catalog.topics, catalog.producer_id_end))
     }
-    Ok((catalog.topics, catalog.producer_id_end))
 }
 
 pub(super) fn partitions(topic: &CatalogTopic) -> impl Iterator<Item = NamedPartition> {

@@ -87,7 +87,12 @@ pub(super) fn select(
     let originals: BTreeSet<_> = originals.map(|topic| topic.name.clone()).collect();
     let saved = topology::combine(&manifest.queues, std::mem::take(&mut manifest.topology));
     reduce(manifest, options)?;
-    manifest.topics.iter().try_for_each(|topic| existing.check_topic(&topic.name, &manifest.id))?;
+    let free =
+        manifest.topics.iter().try_for_each(|it| existing.check_topic(&it.name, &manifest.id));
+    if free.is_err() && options.security {
+        progress.note("--security-only restores the users, ACLs and quotas without any topic");
+    }
+    free?;
     let earlier = existing.topics.values().filter(|topic| topic.backup == manifest.id);
     let selected = manifest.topics.iter().map(|topic| topic.name.clone());
     let restored_topics: BTreeSet<_> = earlier.map(|it| it.name.clone()).chain(selected).collect();

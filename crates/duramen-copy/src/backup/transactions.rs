@@ -1,4 +1,4 @@
-//! Waits a limited time for the open transactions of a partition.
+//! Waits a limited time for the open transactions of all partitions together.
 //!
 //! A group or a queue may have finished work whose results lie behind an open transaction. So a
 //! backup is complete only if it reaches the high watermark.
@@ -21,6 +21,14 @@ use super::progress::Progress;
 use crate::limits;
 
 const OFFER: &str = "--last-stable saves the partition up to this transaction";
+
+/// The high watermark that a backup must reach. All are read before the first wait, so transactions
+/// that begin later delay nothing.
+#[derive(Clone, Copy)]
+pub(super) struct End {
+    pub(super) offset: u64,
+    pub(super) seen_at: Instant,
+}
 
 pub(super) struct Waiter<'a> {
     client: &'a Client,
@@ -48,20 +56,21 @@ impl<'a> Waiter<'a> {
         Self { client, env, progress, patience, may_leave_out, stuck: RefCell::default() }
     }
 
-    /// Returns the state of a partition after the transactions that are open now have ended, and
-    /// the high watermark before the wait. With `--last-stable`, some may still be open.
+    /// Returns the state of a partition after its transactions before `end` have ended. With
+    /// `--last-stable`, some may still be open.
     pub(super) async fn wait(
         &self,
         copier: &Copier<'_>,
         partition: &NamedPartition,
-    ) -> Result<(LogState, u64), CliError> {
+        end: End,
+    ) -> Result<LogState, CliError> {
         let mut log = copier.state(partition).await?;
-        let (end, started, mut is_named) = (log.high_watermark, Instant::now(), false);
-        while log.last_stable_offset < end {
+        let mut is_named = false;
+        while log.last_stable_offset < end.offset {
             if log.open_producer_id.is_some_and(|id| self.stuck.borrow().contains(&id)) {
                 break;
             }
-            if started.elapsed() >= self.patience {
+            if end.seen_at.elapsed() >= self.patience {
                 let text = self.explain(partition, &log).await;
                 if !self.may_leave_out {
                     let options = format!("{OFFER}, and --transaction-wait waits longer");
@@ -71,7 +80,10 @@ impl<'a> Waiter<'a> {
                 self.stuck.borrow_mut().extend(log.open_producer_id);
                 break;
             }
-            if !is_named && !self.may_leave_out && started.elapsed() >= limits::BACKUP_QUIET_WAIT {
+            if !is_named
+                && !self.may_leave_out
+                && end.seen_at.elapsed() >= limits::BACKUP_QUIET_WAIT
+            {
                 let text = self.explain(partition, &log).await;
                 let patience = humantime::format_duration(self.patience);
                 self.progress.note(&format!("waiting up to {patience}: {text}; {OFFER}"));
@@ -80,7 +92,7 @@ impl<'a> Waiter<'a> {
             sleep(limits::BACKUP_STABLE_INTERVAL).await;
             log = copier.state(partition).await?;
         }
-        Ok((log, end))
+        Ok(log)
     }
 
     /// Names the oldest open transaction, as far as the user may see it and its coordinator answers.

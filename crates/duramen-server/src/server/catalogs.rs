@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_broker::{Broker, TierOptions};
+use duramen_copy::CatalogState;
 use duramen_env::{Env, TaskHandle};
-use duramen_types::{ClusterId, Timestamp};
+use duramen_types::ClusterId;
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;
@@ -15,6 +16,9 @@ use crate::limits;
 
 /// The time of the newest catalog, or 0 if it is unknown. Only the writing node reports it.
 const NEWEST: &str = "duramen_tier_catalog_timestamp_seconds";
+
+/// Partitions whose newest records the newest catalog lacks. Only the writing node reports it.
+const STALE: &str = "duramen_tier_catalog_stale_partitions";
 
 /// Number of failed attempts to write a catalog.
 const FAILURES: &str = "duramen_tier_catalog_failures_total";
@@ -36,13 +40,15 @@ pub(super) fn start(env: &Env, broker: &Arc<Broker>, address: &str) -> Option<Ta
 impl Writer {
     async fn run(self, broker: Arc<Broker>) {
         metrics::counter!(FAILURES).absolute(0);
-        let newest = watch::Sender::new(Duration::ZERO);
+        let newest = watch::Sender::new((Duration::ZERO, 0));
         loop {
             sleep(limits::CATALOG_CHECK_INTERVAL).await;
             let Some(cluster) = broker.backup().cluster_to_catalog() else { continue };
             let leading = async {
                 while broker.backup().cluster_to_catalog().is_some() {
-                    metrics::gauge!(NEWEST).set(*newest.borrow());
+                    let (time, stale) = *newest.borrow();
+                    metrics::gauge!(NEWEST).set(time);
+                    metrics::gauge!(STALE).set(stale);
                     sleep(limits::CATALOG_CHECK_INTERVAL).await;
                 }
             };
@@ -60,14 +66,14 @@ impl Writer {
         &self,
         broker: &Broker,
         cluster: ClusterId,
-        newest: &watch::Sender<Duration>,
+        newest: &watch::Sender<(Duration, u32)>,
     ) {
         let (interval, mut retry) = (self.tier.interval, limits::CATALOG_RETRY);
         loop {
             let pause = match self.check_and_write(broker, cluster).await {
-                Ok(time) => {
+                Ok(CatalogState { time, stale_partitions }) => {
                     let millis = u64::try_from(time.as_millis()).unwrap_or(0);
-                    newest.send_replace(Duration::from_millis(millis));
+                    newest.send_replace((Duration::from_millis(millis), stale_partitions));
                     retry = limits::CATALOG_RETRY;
                     let age = self.env.clock.now().millis_since(time);
                     interval.saturating_sub(Duration::from_millis(age))
@@ -88,7 +94,7 @@ impl Writer {
         &self,
         broker: &Broker,
         cluster: ClusterId,
-    ) -> Result<Timestamp, String> {
+    ) -> Result<CatalogState, String> {
         broker.tier().check_store().await.map_err(|error| error.to_string())?;
         let task = self.env.tasks.request("catalog", self.clone().write(cluster));
         let written = task.finished().await.ok().flatten();
@@ -96,7 +102,7 @@ impl Writer {
     }
 
     /// Uses a thread, because a backup hashes and syncs files. Dropping the future cancels the work.
-    async fn write(self, cluster: ClusterId) -> Result<Timestamp, String> {
+    async fn write(self, cluster: ClusterId) -> Result<CatalogState, String> {
         let (_running, cancelled) = oneshot::channel::<()>();
         let (env, runtime) = (self.env.clone(), Handle::current());
         let work = move || {
@@ -106,7 +112,7 @@ impl Writer {
                 tokio::select! {
                     biased;
                     _ = cancelled => Err("the task was cancelled".to_owned()),
-                    time = updating => time.map_err(|error| error.full_text()),
+                    state = updating => state.map_err(|error| error.full_text()),
                 }
             })
         };
