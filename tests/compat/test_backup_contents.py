@@ -316,6 +316,41 @@ def test_users_acls_and_quotas_are_copied_only_on_request(tmp_path):
         assert not list((tmp_path / "dir/security").iterdir())
 
 
+def test_users_acls_and_quotas_are_saved_and_restored_alone(tmp_path):
+    for name in ["old", "new"]:
+        (tmp_path / name).mkdir()
+    with Servers(tmp_path / "old", 1) as old, Servers(tmp_path / "new", 1) as new:
+        old.start_secured().create_user("shop")
+        old.create_topic("shop")
+        old.run("backup ../all --security")
+        old.run("quota set --for shop --requests 500")
+        assert old.json("backup ../users --security-only")["topics"] == 0
+        assert old.json("verify ../users", login="")["sound"]
+        for mixed in ["../all --security-only", "../users"]:
+            assert "use a new one" in old.run(f"backup {mixed} --keep 1", code=1)
+
+        new.start_secured().create_topic("shop")
+        for line in ["../all --security", "../users"]:
+            assert "--security-only" in new.run(f"restore {line}", code=1)
+        assert new.json("restore ../all --security-only")["topics"] == 0
+        shutil.copy(old.home / "shop.password", new.home)
+        new.run("consume shop", password_login("shop"))
+        new.run("restore ../users --security-only")
+        assert [it["requests"] for it in new.json("quota list")] == [500]
+
+
+def test_backup_does_not_wait_for_a_transaction_that_begins_during_its_last_pass(old, store):
+    def disturb():
+        producer.begin_transaction()
+        producer.produce("c-in", b"open")
+        producer.flush()
+
+    old.create("a-out", "c-in")
+    producer = old.transaction("later")
+    back_up_around(old, store, disturb)
+    assert old.json(f"verify {S3}")["backups"][0]["left_out"] == []
+
+
 def test_cluster_without_security_has_no_users_to_save(old):
     old("backup dir --security", code=1)
     assert "runs without security" in old.notes

@@ -3,6 +3,7 @@
 import contextlib
 import json
 import re
+import shutil
 
 import confluent_kafka as ck
 import pytest
@@ -54,8 +55,8 @@ def tier(tmp_path):
         yield Tier(tmp_path, stack)
 
 
-def read_in_group(node, count):
-    consumer = ck.Consumer({**node.servers.kafka(), "group.id": "app", "auto.offset.reset": "earliest"})
+def read_in_group(node, count, reset="earliest"):
+    consumer = ck.Consumer({**node.servers.kafka(), "group.id": "app", "auto.offset.reset": reset})
     with contextlib.closing(consumer):
         consumer.subscribe(["events"])
         return [consumer.poll(PATIENCE).value().decode() for _ in range(count)]
@@ -182,7 +183,7 @@ def test_missing_tier_and_bad_objects_are_reported(tier):
     report = "".join(old("verify tier", code=1))
     assert all(it.name in report for it in (missing, short, changed))
     plain("restore tier", code=1)
-    assert "expired" in plain.notes and missing.name in plain.notes
+    assert "could not read b-0" in plain.notes and short.name in plain.notes
     plain.create(*"abc")
 
 
@@ -197,3 +198,126 @@ def test_secured_cluster_writes_catalogs(tier):
             return "".join(servers.page(it, "/metrics", node_dir="certs/node-1")[1] for it in servers.ids)
 
         wait_for(lambda: re.search(r"duramen_tier_catalog_timestamp_seconds [1-9]", metrics()))
+
+
+def read_committed(node):
+    settings = {"group.id": "unused", "isolation.level": "read_committed", "enable.partition.eof": True, "enable.auto.commit": False}
+    with contextlib.closing(ck.Consumer({**node.servers.kafka(), **settings, "fetch.wait.max.ms": 10})) as consumer:
+        consumer.assign([ck.TopicPartition("events", 0, 0)])
+        values = []
+        while not (message := consumer.poll(PATIENCE)).error():
+            values.append(message.value().decode())
+        return values
+
+
+def tier_of(node):
+    return node.json("topic describe events")["tier"]["partitions"][0]
+
+
+def test_committed_records_are_read_although_an_adopted_object_ends_in_an_aborted_transaction(tier):
+    def begin(producer, values):
+        producer.begin_transaction()
+        for value in values:
+            producer.produce("events", value)
+        producer.flush()
+
+    old, new, third = (tier.start(name, tier.options()) for name in ("old", "new", "third"))
+    old.create("events", options=TIERED)
+    aborting, holding = old.transaction("aborting"), old.transaction("holding")
+    begin(aborting, ["aborted"])
+    begin(holding, ["0"])
+    aborting.abort_transaction()
+    wait_for(lambda: tier_of(old)["tier_end_offset"] == 1)
+    old("topic alter events --config remote.log.copy.disable=true")
+    holding.commit_transaction()
+    begin(aborting, numbers(1, 100))
+    aborting.commit_transaction()
+    tier.wait_for("events", 104, is_uploaded=False)
+    old.servers.stop([1])
+
+    catalogs = tier.newest().parents[1]
+    new("restore tier")
+    shutil.rmtree(catalogs)
+    new("topic alter events --yes --config remote.log.copy.disable=false --config local.retention.ms=1")
+    wait_for(lambda: tier_of(new)["local_start_offset"] == 104)
+    tier.wait_for("events", 104)
+    third("restore tier")
+    for node in (new, third):
+        assert [read_committed(node) for _ in range(3)] == [numbers(0, 100)] * 3
+        assert node("consume events") == numbers(0, 100)
+
+
+def test_groups_and_queues_continue_at_the_first_object_that_exists(tier):
+    old, new = tier.start("old", tier.options()), tier.start("new", tier.options())
+    old.create("events", options=TIERED)
+    old("queue create open --topic events --set max.priority=5")
+    old("queue create behind --topic events")
+    old("produce events", numbers(0, 5))
+    old("consume events --group app --count 2")
+    wait_for(lambda: tier_of(old)["tier_end_offset"] == 5)
+    oldest = tier.objects(old.json("topic describe events")["id"])
+    old("produce events", numbers(5, 10))
+    tier.wait_for("events", 10)
+    for path in oldest:
+        path.unlink()
+    assert new.json("restore tier")["gone"] == [{"topic": "events", "partition": 0, "start": 0, "end": 5}]
+    assert read_in_group(new, 5, reset="error") == numbers(5, 10)
+    for queue in ("open", "behind"):
+        assert sorted("".join(new(f"queue work {queue} --count 5 -- /bin/cat"))) == numbers(5, 10)
+
+
+def test_catalog_keeps_and_names_the_partitions_of_a_dead_node(tier):
+    def wait_for_stale(count):
+        line = f"duramen_tier_catalog_stale_partitions {count}\n"
+        wait_for(lambda: any(line in servers.page(it, "/metrics", tls=False)[1] for it in servers.ids))
+
+    servers = tier.stack.enter_context(Servers(tier.home, 3, tier.options()))
+    servers.start(servers.ids, mode="off")
+    old = Node(servers, tier.home, tier)
+    old.create("single", options="--partitions 30")
+    old("queue create deleted --topic single")
+    lost = [at for at, it in enumerate(old.json("topic describe single")["partitions"]) if it["replicas"] == [3]]
+    old(f"produce single --partition {lost[0]}", ["read", "kept"])
+    old("consume single --group app --count 1")
+    old(f"topic create events {TIERED}")
+    tier.wait_for("events", 0)
+    # This pauses the catalogs. One that the stop interrupts would wait for its timeout.
+    old("topic delete events --yes")
+    servers.stop([3])
+    wait_for(lambda: all("duramen_peers_down 1" in servers.page(it, "/metrics", tls=False)[1] for it in (1, 2)))
+    old("queue delete deleted --yes")
+    old(f"topic create events {TIERED} --replicas 2")
+    old("produce events", ["later"])
+    tier.wait_for("events", 1)
+    wait_for_stale(len(lost))
+    name = f"could not read single-{lost[0]},"
+    assert name in servers.read("1.log") + servers.read("2.log")
+    assert name in old.json("verify tier")["warnings"][0]
+
+    new = tier.start("new", tier.options())
+    restored = new.json("restore tier")
+    assert [it["partition"] for it in restored["stale"]] == lost and name in new.notes
+    assert all(it["time"] < restored["time"] for it in restored["stale"])
+    assert new("consume events") == ["later"] and new("consume single --group app") == ["kept"]
+    servers.start([3], mode="off")
+    wait_for_stale(0)
+
+
+def test_unfinished_restore_uploads_no_skipped_offsets_and_stops_no_catalog(tier):
+    node = tier.start("node", tier.options())
+    node.create("events", options=TIERED)
+    for start in (0, 10, 20):
+        node("produce events", numbers(start, start + 10))
+        node("topic delete-records events --partition 0 --before 10 --yes")
+        node("backup dir")
+    node("topic delete events --yes")
+    last = max(tier.home.glob("dir/batches/*/0/*"))
+    hidden = last.rename(tier.home / "hidden")
+    node("restore dir", code=1)
+    node.create("other", options=TIERED)
+    tier.wait_for("other", 0)
+    assert node.json("verify tier")["backups"][0]["stale"] == [{"topic": "events", "partition": 0, "time": None}]
+    wait_for(lambda: any(tier.dir.glob(f"*/{node.json('topic describe events')['id']}/0/0-{10:020}-*")))
+    hidden.rename(last)
+    node("restore dir")
+    assert node("consume events") == numbers(10, 30)

@@ -30,4 +30,5 @@ mod deletions;
 mod harness;
 mod kafka;
 mod reads;
+mod restores;
 mod uploads;

@@ -1,0 +1,112 @@
+"""Counts the requests of restores and catalogs, and restores histories that have lost objects."""
+
+import contextlib
+import subprocess
+
+import pytest
+from made_tier import CLUSTER, key, make_tier
+from secured import PROGRAM, Servers, wait_for
+from simple_store import Handler, SimpleStore
+from test_backup_contents import Node, numbers
+
+SOURCE = f"s3://backups/{CLUSTER}/catalog"
+
+
+class CountingHandler(Handler):
+    """Also serves the ranges and sizes that nodes ask for."""
+
+    def log_request(self, *_):
+        self.server.requests.append(self.path)
+
+    def do_HEAD(self):
+        body = self.server.objects.get(self.key)
+        self.send_response(404 if body is None else 200)
+        self.send_header("Content-Length", str(len(body or b"")))
+        self.end_headers()
+
+    def do_GET(self):
+        body = self.server.objects.get(self.key)
+        if body is None or "Range" not in self.headers:
+            return super().do_GET()
+        first, last = map(int, self.headers["Range"].removeprefix("bytes=").split("-"))
+        part = body[first : last + 1]
+        self.send_response(206)
+        self.send_header("Content-Range", f"bytes {first}-{first + len(part) - 1}/{len(body)}")
+        self.send_header("Content-Length", str(len(part)))
+        self.end_headers()
+        self.wfile.write(part)
+
+
+@contextlib.contextmanager
+def node_with(home, objects, options=""):
+    """Starts a store with these objects, and a node that uses it as its tier."""
+    home.mkdir(exist_ok=True)
+    with SimpleStore() as store, Servers(home, 1, f"--tier s3://backups {options}") as servers:
+        store.RequestHandlerClass, store.objects, store.requests = CountingHandler, objects, []
+        servers.spawn = lambda line, _, **streams: subprocess.Popen([PROGRAM, *line.split()], cwd=home, env=store.variables(), **streams)
+        try:
+            servers.start([1], mode="off")
+            yield Node(servers, home, store), store
+        finally:
+            store.shutdown()
+
+
+def test_requests_of_a_restore_do_not_follow_the_history(tmp_path):
+    requests = {}
+    for count in (100, 10_000):
+        with node_with(tmp_path / str(count), make_tier(count)) as (node, store):
+            assert node.json(f"restore {SOURCE}")["records"] == count
+            # The new cluster writes its markers and catalogs in the background.
+            requests[count] = sum(str(CLUSTER) in it for it in store.requests)
+            for offset in (0, count // 2, count - 1):
+                assert node(f"consume events --offset {offset} --count 1") == [str(offset)]
+    assert 0 < requests[10_000] <= 2 * requests[100] <= 40
+
+
+def objects(start, end):
+    return [key(it, it + 1) for it in range(start, end)]
+
+
+FIRST_PAGE = key(32, 32)
+
+
+@pytest.mark.parametrize(
+    "lost, start, unreadable, readable",
+    [
+        pytest.param([*objects(0, 40), FIRST_PAGE], 40, [], (40, 100), id="oldest objects and their page"),
+        pytest.param(objects(0, 2) + objects(3, 90), 2, [], (2, 3), id="one object before a long hole"),
+        pytest.param([*objects(0, 2), FIRST_PAGE], 0, [(0, 32)], (32, 100), id="page of existing objects"),
+        pytest.param(objects(99, 100), 0, [(99, 100)], (0, 99), id="newest object"),
+        pytest.param(objects(0, 100), 100, [], (100, 101), id="all objects"),
+    ],
+)
+def test_restore_starts_at_the_first_object_that_exists(tmp_path, lost, start, unreadable, readable):
+    with node_with(tmp_path, {name: it for name, it in make_tier(100).items() if name not in lost}) as (node, _):
+        restored = node.json(f"restore {SOURCE}")
+        assert restored["records"] == 100 - start
+        assert (f"events-0 starts at offset {start} instead of 0" in node.notes) == (start > 0)
+        assert [(it["start"], it["end"]) for it in restored.get("unreadable", [])] == unreadable
+        assert (lost[-1] in node.notes) == bool(unreadable)
+        node("produce events", ["100"])
+        first, end = readable
+        position = "" if first == start else f"--offset {first}"
+        assert node(f"consume events {position} --count {end - first}") == numbers(first, end)
+
+
+def test_catalog_writes_one_file_for_a_changed_partition_and_none_for_others(tmp_path):
+    with node_with(tmp_path, {}, "--tier-interval 1s") as (node, store):
+        node.create("busy", "idle")
+        for topic in ("busy", "idle"):
+            node(f"produce {topic}", ["first"])
+        busy, uploads = node.json("topic describe busy")["id"], []
+
+        def on_upload(name):
+            if "/catalog/" in name and len(uploads) < 7:
+                if busy in name:
+                    node("produce busy", ["next"])
+                uploads.append(name.split("/")[2])
+
+        store.on_upload = on_upload
+        node.create("tiered", options="--config remote.storage.enable=true")
+        wait_for(lambda: len(uploads) == 7)
+        assert uploads == ["batches"] + ["batches", "manifests"] * 3
