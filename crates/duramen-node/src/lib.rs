@@ -36,7 +36,9 @@ pub use local_node::open_replica::{Attachments, OpenReplica};
 pub use local_node::refresh::{catch_up, find_fresh, wait_formed};
 pub use local_node::replicas::LocalReplicas;
 pub use local_node::scan::{Scan, Scanned};
-pub use local_node::{LocalNode, RESTORED_SEGMENT_BYTES, metadata_log, partition_log};
+pub use local_node::{
+    LocalNode, RESTORED_SEGMENT_BYTES, is_restored_through_tier, metadata_log, partition_log,
+};
 pub use metadata::{MetadataCopy, MetadataError, MetadataWriter};
 pub use options::{NodeOptions, SecurityOptions};
 pub use services::{NewReplica, Services};

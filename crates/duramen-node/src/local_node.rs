@@ -41,6 +41,11 @@ pub fn metadata_log() -> LogOptions {
     LogOptions { segment_bytes: 16 << 20, ..LogOptions::default() }
 }
 
+/// Whether a restore fills a topic whose records are uploaded meanwhile.
+pub fn is_restored_through_tier(topic: &Topic) -> bool {
+    topic.is_restoring() && topic.tier().is_some_and(|tier| !tier.is_paused)
+}
+
 /// Options of a partition's log.
 pub fn partition_log(topic: &Topic) -> LogOptions {
     if topic.is_internal() {
@@ -49,7 +54,7 @@ pub fn partition_log(topic: &Topic) -> LogOptions {
     }
     let config = topic.config();
     let mut segment_bytes = config.segment_bytes;
-    if topic.is_restoring() && topic.tier().is_some() {
+    if is_restored_through_tier(topic) {
         segment_bytes = segment_bytes.min(RESTORED_SEGMENT_BYTES);
     }
     LogOptions { segment_bytes, segment_ms: config.segment_ms, ..LogOptions::default() }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use duramen_metadata::{NodeReport, State};
-use duramen_node::{RESTORED_SEGMENT_BYTES, reports};
+use duramen_node::{RESTORED_SEGMENT_BYTES, is_restored_through_tier, reports};
 use duramen_types::{NodeId, TopicPartition};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
@@ -52,7 +52,7 @@ impl Pace {
             disks.refresh(local).await;
             let segments = handle.group.segments();
             let is_drained = !segments.iter().any(|it| it.sealed && it.end_offset > it.base_offset);
-            if disks.take(&nodes, bytes, is_drained) {
+            if disks.take(&nodes, bytes, is_drained || tier.is_paused) {
                 return Ok(());
             }
             drop(disks);
@@ -87,11 +87,11 @@ impl Disks {
         self.asked_at = Some(Instant::now());
     }
 
-    /// Charges the nodes if all have room. A drained partition needs no share, because the space may
-    /// be held by ledgers, which no upload frees.
-    fn take(&mut self, nodes: &[NodeId], bytes: u64, is_drained: bool) -> bool {
+    /// Charges the nodes if all have room. A drained or paused partition is exempt from the shares,
+    /// because it has no upload to wait for.
+    fn take(&mut self, nodes: &[NodeId], bytes: u64, is_exempt: bool) -> bool {
         let all_steps = bytes.saturating_mul(limits::RESTORE_STEPS_IN_PARALLEL as u64);
-        let fits = |room: &Room| room.share >= bytes || (is_drained && room.free >= all_steps);
+        let fits = |room: &Room| room.share >= bytes || (is_exempt && room.free >= all_steps);
         if !nodes.iter().filter_map(|node| self.rooms.get(node)).all(fits) {
             return false;
         }
@@ -106,7 +106,7 @@ impl Disks {
 /// Estimates the restored bytes that will leave a disk. The active segments stay.
 fn held_bytes(state: &State, report: &NodeReport) -> u64 {
     let is_passing = |id: &TopicPartition| {
-        state.topic_by_id(id.topic).is_some_and(|it| it.is_restoring() && it.tier().is_some())
+        state.topic_by_id(id.topic).is_some_and(|it| is_restored_through_tier(it))
     };
     let passing = report.replicas.iter().filter(|(id, _)| is_passing(id));
     let sealed = passing.map(|(_, load)| load.bytes.saturating_sub(RESTORED_SEGMENT_BYTES));
