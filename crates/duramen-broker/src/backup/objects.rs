@@ -8,7 +8,6 @@ use duramen_types::{ClusterId, FeatureLevel, Offset};
 use tokio::time::timeout;
 
 use super::Backup;
-use super::remaining::is_hole;
 use crate::access::authorize::{Operation, Resource};
 use crate::access::serving_node::ServingNode;
 use crate::access::session::Session;
@@ -84,7 +83,9 @@ pub(super) async fn check_readable(log: &Log, list: &List) -> Result<(), TierErr
         return Ok(());
     }
     match read_at(log, list, list.end.saturating_sub(1)).await {
-        Err(error) if is_hole(&error) => read_at(log, list, list.offsets().start).await,
+        Err(TierError::Store { .. } | TierError::Damaged { .. }) => {
+            read_at(log, list, list.offsets().start).await
+        }
         result => result,
     }
 }

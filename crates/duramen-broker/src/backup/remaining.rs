@@ -13,7 +13,7 @@ use duramen_raft::tier::{Item, List, Name};
 use duramen_types::Offset;
 
 use crate::cold::TierError;
-use crate::cold::requests::{Part, keys, read};
+use crate::cold::requests::{Part, in_time, keys, read};
 
 /// The result of [`remaining_tier`].
 #[derive(Debug)]
@@ -47,15 +47,26 @@ pub async fn remaining_tier(
         }
     }
     if let Some(last) = list.items.last().filter(|it| Some(**it) != first)
-        && let Err(error) = read(store, last, None).await
+        && let Err(error) = read_index(store, last).await
     {
         search.add_hole(last.span.offsets(), error)?;
     }
     Ok(RemainingTier { list, holes: search.holes })
 }
 
+/// Reads a footer or a page. A truncated one counts as damaged, and not as a failure of the store.
+async fn read_index(store: &dyn Store, item: &Item) -> Result<Part, TierError> {
+    let result = read(store, item, None).await;
+    if let Err(TierError::Store { key, error: StoreError::Other(_) }) = &result
+        && in_time(key, 0, store.size(key)).await? < item.index_range().end
+    {
+        return Err(TierError::damaged(item));
+    }
+    result
+}
+
 /// Whether the store has answered, and an object is missing or damaged.
-pub(super) const fn is_hole(error: &TierError) -> bool {
+const fn is_hole(error: &TierError) -> bool {
     is_missing(error) || matches!(error, TierError::Damaged { .. })
 }
 
@@ -81,7 +92,7 @@ impl Search<'_> {
             if is_gone || item.span.end <= self.from {
                 continue;
             }
-            let error = match read(self.store, &item, None).await {
+            let error = match read_index(self.store, &item).await {
                 Ok(Part::Page(items)) => {
                     waiting.extend(items.iter().rev());
                     continue;
