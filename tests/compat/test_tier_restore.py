@@ -7,7 +7,8 @@ import shutil
 
 import confluent_kafka as ck
 import pytest
-from secured import PATIENCE, Servers, wait_for
+from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
+from secured import HTTP, PATIENCE, Servers, wait_for
 from test_backup_contents import Node, numbers
 
 TIERED = "--partitions 1 --config remote.storage.enable=true"
@@ -183,7 +184,7 @@ def test_missing_tier_and_bad_objects_are_reported(tier):
     report = "".join(old("verify tier", code=1))
     assert all(it.name in report for it in (missing, short, changed))
     plain("restore tier", code=1)
-    assert "could not read b-0" in plain.notes and short.name in plain.notes
+    assert "a-0 starts at offset 1" in plain.notes and f"{short.name} is damaged" in plain.notes
     plain.create(*"abc")
 
 
@@ -321,3 +322,14 @@ def test_unfinished_restore_uploads_no_skipped_offsets_and_stops_no_catalog(tier
     hidden.rename(last)
     node("restore dir")
     assert node("consume events") == numbers(10, 30)
+
+
+def test_no_catalog_is_written_without_the_schema_registry(tier):
+    old, new = tier.start("old", ""), tier.start("new", tier.options())
+    SchemaRegistryClient({"url": f"http://{old.servers.addresses(HTTP)}"}).register_schema("s", Schema('"string"', "AVRO"))
+    old("backup dir")
+    next(tier.home.glob("dir/batches/*/0/*")).unlink()
+    new("restore dir", code=1)
+    new.create("events", options=TIERED)
+    wait_for(lambda: tier.newest() or "the schema registry is not available" in new.servers.read("1.log"))
+    assert not tier.newest()

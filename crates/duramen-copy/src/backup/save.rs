@@ -199,6 +199,10 @@ impl Backup<'_> {
         let mut saved = self.copy_ends(&topics, ledgers, offsets).await?;
         let schemas = self.catalog().await?.0.into_iter().find(|it| it.name == SCHEMAS_TOPIC);
         saved.extend(self.copy_ends(schemas.as_slice(), ledgers, offsets).await?);
+        // After a restore, a stale registry would issue the ids of saved records again.
+        if schemas.iter().flat_map(partitions).any(|it| outage.contains(&it)) {
+            return Err(CliError::Failed("the schema registry is not available".into()));
+        }
         let missed_group = self.find_missed_group(&saved).await?;
         let topics = schemas.into_iter().chain(topics).filter_map(|topic| {
             let take = |it: NamedPartition| {
