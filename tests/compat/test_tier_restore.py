@@ -109,7 +109,7 @@ def test_restored_object_with_several_blocks_is_read_without_a_restart(tier):
 
 
 def test_replay_reads_many_blocks_with_each_request(tier):
-    old, new = tier.start("old", tier.options()), tier.start("new", tier.options())
+    old, new = tier.start("old", tier.options()), tier.start("new", f"--tier {tier.dir}")
     old.create("events", options="--partitions 1")
     producer, values = ck.Producer(old.servers.kafka()), [f"{it:0700000}" for it in range(30)]
     for value in values:
@@ -118,10 +118,15 @@ def test_replay_reads_many_blocks_with_each_request(tier):
     old("topic alter events --config remote.storage.enable=true")
     tier.wait_for("events", len(values))
     new("restore tier")
+
+    def metric(series):
+        return sum(map(float, re.findall(rf"(?m)^duramen_{series} (.*)", new.servers.page(1, "/metrics", tls=False)[1])))
+
+    wait_for(lambda: metric("tier_catalog_timestamp_seconds"))
+    before = metric('store_requests_total{operation="get"}')
     assert new("consume events") == values
-    requests = re.search(r'store_requests_total{.*"get".*} (\d+)', new.servers.page(1, "/metrics", tls=False)[1])
-    # The restore reads the footer and the last block. The replay reads the footer, two single blocks, and the rest in three parts.
-    assert int(requests[1]) <= 8
+    # The replay reads the footer, two single blocks, and the rest in three parts.
+    assert metric('store_requests_total{operation="get"}') - before <= 6
 
 
 @pytest.mark.parametrize("problem", [" is damaged", ": the object does not exist"])

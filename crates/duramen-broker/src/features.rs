@@ -10,8 +10,7 @@ use crate::exchanges::Exchanges;
 use crate::groups::Groups;
 use crate::housekeeping::Housekeeping;
 use crate::log::Log;
-use crate::metrics::store::CountedStore;
-use crate::options::{StartOptions, TierOptions};
+use crate::options::StartOptions;
 use crate::queues::Queues;
 use crate::retention::Retention;
 use crate::schemas::Schemas;
@@ -40,9 +39,7 @@ pub(crate) struct Features {
 
 impl Features {
     pub(crate) fn new(gate: &Arc<Gate>, options: &StartOptions) -> Self {
-        let counted =
-            |it: TierOptions| TierOptions { store: Arc::new(CountedStore(it.store)), ..it };
-        let tier = options.tier.clone().map(counted);
+        let tier = options.tier.clone();
         let cold = Cold::new(&gate.env.tasks, tier.as_ref());
         let gate = || Arc::clone(gate);
         let log = Arc::new(Log::new(gate(), cold.clone()));

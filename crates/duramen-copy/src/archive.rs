@@ -8,17 +8,14 @@ pub(crate) mod format;
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use duramen_command::error::{CliError, full_text};
+use duramen_command::error::CliError;
 use duramen_env::Tasks;
+use duramen_env::store::{SimStore, Store, StoreError};
 use duramen_record::Batch;
-use duramen_store::{Location, s3};
-use futures::TryStreamExt as _;
-use object_store::local::LocalFileSystem;
-use object_store::memory::InMemory;
-use object_store::prefix::PrefixStore;
-use object_store::{ObjectStore, ObjectStoreExt as _, PutMode};
+use duramen_store::Location;
 
 use self::format::{
     BATCHES, Chunk, Content, LEDGERS, MANIFESTS, Manifest, SECURITY, manifest_path,
@@ -29,7 +26,9 @@ use crate::limits;
 #[derive(Debug)]
 pub(crate) struct Archive {
     location: String,
-    store: Box<dyn ObjectStore>,
+    store: Arc<dyn Store>,
+    /// The start of the files' names in the store. It is empty, or ends with a slash.
+    folder: String,
     /// `None` for S3 and memory.
     dir: Option<PathBuf>,
     /// The location of the tier, if the backups are its catalogs.
@@ -53,33 +52,62 @@ impl Archive {
     }
 
     pub(crate) fn open(location: &str) -> Result<Self, CliError> {
-        let failed =
-            |error| CliError::Failed(format!("could not open {location}: {}", full_text(&error)));
-        let parsed = Location::parse(location);
-        let (store, dir): (Box<dyn ObjectStore>, _) = if let Some(Location::S3 { bucket, prefix }) =
-            &parsed
-        {
-            let bucket = s3::open(bucket, limits::S3_RETRY_TIME).map_err(failed)?;
-            (Box::new(PrefixStore::new(bucket, prefix.as_str())), None)
-        } else if parsed.is_none() {
+        let Some(parsed) = Location::parse(location) else {
             return Err(CliError::Usage(format!(
                 "use a directory or s3://BUCKET/PREFIX instead of {location}"
             )));
-        } else if std::fs::exists(location).is_ok_and(|exists| !exists) {
-            return Err(CliError::Failed(format!("there is no directory {location}")));
-        } else if Path::new(location).is_file() {
-            return Err(CliError::Failed(format!(
-                "{location} is a file, but a backup is a directory; if it is packed, unpack it first"
-            )));
-        } else {
-            let files = LocalFileSystem::new_with_prefix(location).map_err(failed)?;
-            (Box::new(files.with_fsync(true)), Some(location.into()))
         };
-        Ok(Self { location: location.to_owned(), store, dir, tier: None })
+        if let Location::Dir(dir) = &parsed {
+            if dir.try_exists().is_ok_and(|exists| !exists) {
+                return Err(CliError::Failed(format!("there is no directory {location}")));
+            }
+            if dir.is_file() {
+                return Err(CliError::Failed(format!(
+                    "{location} is a file, but a backup is a directory; if it is packed, unpack it first"
+                )));
+            }
+        }
+        let store = duramen_store::open(&parsed, &Tasks::real())
+            .map_err(|error| CliError::Failed(format!("could not open {location}: {error}")))?;
+        Ok(Self::new(location.to_owned(), store))
+    }
+
+    fn new(location: String, store: Arc<dyn Store>) -> Self {
+        let dir = (!location.contains("://")).then(|| PathBuf::from(&location));
+        Self { location, store, folder: String::new(), dir, tier: None }
     }
 
     pub(crate) fn in_memory() -> Self {
-        Self { location: "memory".into(), store: Box::new(InMemory::new()), dir: None, tier: None }
+        Self { dir: None, ..Self::new("memory".into(), Arc::new(SimStore::new(0))) }
+    }
+
+    /// Switches to the [escaped](Location::escaped) location, if it has the newest backup.
+    pub(crate) async fn or_escaped(self) -> Result<Self, CliError> {
+        let Some(location) = Location::parse(&self.location).and_then(|it| it.escaped()) else {
+            return Ok(self);
+        };
+        let escaped = Self { tier: self.tier.clone(), ..Self::open(&location.to_string())? };
+        // A policy may allow only one of the two prefixes.
+        if escaped.is_denied().await || escaped.numbers().await?.is_empty() {
+            return Ok(self);
+        }
+        let is_newest = self.is_denied().await
+            || self.numbers().await?.is_empty()
+            || self.newest_time().await? < escaped.newest_time().await?;
+        Ok(if is_newest { escaped } else { self })
+    }
+
+    async fn is_denied(&self) -> bool {
+        let prefix = self.name(MANIFESTS) + "/";
+        matches!(self.store.list(&prefix, None).await, Err(StoreError::Denied(_)))
+    }
+
+    async fn newest_time(&self) -> Result<i64, CliError> {
+        Ok(self.read_manifest(self.newest().await?).await?.time)
+    }
+
+    fn name(&self, path: &str) -> String {
+        format!("{}{path}", self.folder)
     }
 
     /// Closes a directory's files to other users. Returns `false` if that is not possible.
@@ -89,8 +117,20 @@ impl Archive {
 
     /// Returns the paths and sizes of all files below a directory.
     pub(crate) async fn list(&self, dir: &str) -> Result<Vec<(String, u64)>, CliError> {
-        let files = self.store.list(Some(&dir.into())).map_ok(|it| (it.location.into(), it.size));
-        files.try_collect().await.map_err(|error| self.failed("list", dir, &error))
+        let prefix = self.name(dir) + "/";
+        let mut files = Vec::new();
+        let mut token = None::<String>;
+        loop {
+            let page = self.store.list(&prefix, token.as_deref()).await;
+            let page = page.map_err(|error| self.failed("list", dir, &error))?;
+            for (name, bytes) in page.objects {
+                files.extend(name.strip_prefix(&self.folder).map(|path| (path.to_owned(), bytes)));
+            }
+            token = page.next;
+            if token.is_none() {
+                return Ok(files);
+            }
+        }
     }
 
     /// Returns the numbers of the complete backups, oldest first.
@@ -164,6 +204,7 @@ impl Archive {
         mut files: BTreeSet<String>,
     ) -> Result<(), CliError> {
         let mut has_whole = false;
+        let mut manifests = Vec::new();
         for (place, number) in self.numbers().await?.into_iter().rev().enumerate() {
             if place < keep.get() || !has_whole {
                 let manifest = self.read_manifest(number).await?;
@@ -175,11 +216,14 @@ impl Archive {
                     continue;
                 }
             }
-            self.delete_manifest(number).await?;
+            manifests.push(manifest_path(number));
         }
-        // Pages are deleted first, because a later run may need an equal page again.
-        for path in files.iter().rev() {
-            self.delete(path).await?;
+        // No manifest outlasts its files. Pages are next, because a later run may need an equal page.
+        let (chunks, pages) = files.into_iter().partition(|path| path.starts_with(BATCHES));
+        for paths in [manifests, pages, chunks] {
+            let names: Vec<String> = paths.iter().map(|path| self.name(path)).collect();
+            let deleted = self.store.delete_all(&names).await;
+            deleted.map_err(|error| self.failed("delete old files in", "", &error))?;
         }
         Ok(())
     }
@@ -194,13 +238,21 @@ impl Archive {
             }
             dirs.iter().try_for_each(|it| dir::sync(it))?;
         }
-        let (path, bytes) = (manifest_path(number), manifest.encode());
+        let (path, bytes) = (manifest_path(number), Bytes::from(manifest.encode()));
         if bytes.len() as u64 > limits::MANIFEST_BYTES_MAX {
             return Err(CliError::Failed(
                 "the backup has too many files: use a new destination".into(),
             ));
         }
-        self.put(&path, bytes.into(), PutMode::Create).await
+        match self.store.create(&self.name(&path), bytes.clone()).await {
+            // An earlier attempt has succeeded, and its answer was lost.
+            Err(StoreError::Exists)
+                if self.get(&path, limits::MANIFEST_BYTES_MAX).await? == bytes =>
+            {
+                Ok(())
+            }
+            created => created.map_err(|error| self.failed("write", &path, &error)),
+        }
     }
 
     /// Reads a file and verifies its checksum.
@@ -221,36 +273,8 @@ impl Archive {
 
     /// Writes a file atomically and durably.
     pub(crate) async fn write(&self, path: &str, bytes: Bytes) -> Result<(), CliError> {
-        self.put(path, bytes, PutMode::Overwrite).await
-    }
-
-    async fn put(&self, path: &str, bytes: Bytes, mode: PutMode) -> Result<(), CliError> {
-        let Some(root) = &self.dir else {
-            let written = self.store.put_opts(&path.into(), bytes.into(), mode.into()).await;
-            return written.map(drop).map_err(|error| self.failed("write", path, &error));
-        };
-        // `object_store` would use the umask, and needs hard links.
-        let write = if mode == PutMode::Create { dir::write_new } else { dir::write };
-        let (root, name, path) = (root.clone(), path.to_owned(), root.join(path));
-        let writing = move || {
-            duramen_store::create_parents(&root, &name)
-                .and_then(|()| write(&path, &bytes))
-                .map_err(CliError::file("write", path))
-        };
-        Tasks::real().blocking("backup-write", writing).await
-    }
-
-    async fn delete(&self, path: &str) -> Result<(), CliError> {
-        match self.store.delete(&path.into()).await {
-            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
-            Err(error) => Err(self.failed("delete", path, &error)),
-        }
-    }
-
-    /// Deletes a manifest durably, so that it cannot return after its files are deleted.
-    async fn delete_manifest(&self, number: u32) -> Result<(), CliError> {
-        self.delete(&manifest_path(number)).await?;
-        self.dir.iter().try_for_each(|root| dir::sync(&root.join(MANIFESTS)))
+        let written = self.store.put(&self.name(path), vec![bytes]).await;
+        written.map_err(|error| self.failed("write", path, &error))
     }
 
     pub(crate) fn damaged(&self, path: &str, problem: &str) -> CliError {
@@ -258,24 +282,18 @@ impl Archive {
     }
 
     async fn get(&self, path: &str, bytes_max: u64) -> Result<Bytes, CliError> {
-        let failed = |error| self.failed("read", path, &error);
-        let file = self.store.get(&path.into()).await.map_err(failed)?;
-        if file.meta.size > bytes_max {
-            return Err(self.damaged(path, "it is too large"));
-        }
-        file.bytes().await.map_err(failed)
+        self.store.read(&self.name(path), bytes_max).await.map_err(|error| match error {
+            StoreError::TooLarge => self.damaged(path, "it is too large"),
+            error => self.failed("read", path, &error),
+        })
     }
 
-    fn failed(&self, action: &str, path: &str, error: &object_store::Error) -> CliError {
-        let hint = match self.dir {
-            Some(_) => "",
-            None => "; check the AWS_* variables in `duramen backup --help`",
-        };
-        CliError::Failed(format!(
-            "could not {action} {}/{path}: {}{hint}",
-            self.location,
-            full_text(error)
-        ))
+    fn failed(&self, action: &str, path: &str, error: &StoreError) -> CliError {
+        let mut text = format!("could not {action} {}/{path}: {error}", self.location);
+        if self.dir.is_none() && !matches!(error, StoreError::Missing | StoreError::Exists) {
+            text.push_str("; check the AWS_* variables in `duramen backup --help`");
+        }
+        CliError::Failed(text)
     }
 }
 

@@ -143,7 +143,7 @@ pub struct RestoreOptions {
 pub(crate) async fn backup(args: BackupArgs, context: Context) -> Result<(), CliError> {
     let work = async {
         let client = args.client.connect(&context).await?;
-        let archive = Archive::create(&args.destination)?;
+        let archive = Archive::create(&args.destination)?.or_escaped().await?;
         if !archive.make_private() {
             output::note("warning: other users can read the destination, and chmod has no effect");
         }

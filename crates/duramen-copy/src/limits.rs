@@ -49,9 +49,6 @@ pub(crate) const BACKUP_TRANSACTION_WAIT: Duration = Duration::from_secs(75);
 /// The wait with `--last-stable`. The transactions of pipelines end within nine seconds.
 pub(crate) const BACKUP_LAST_STABLE_WAIT: Duration = Duration::from_secs(10);
 
-/// A failed request to S3 is repeated for this long. One file takes minutes on a slow link.
-pub(crate) const S3_RETRY_TIME: Duration = Duration::from_secs(30 * 60);
-
 /// A file of batches ends after this size. Each job holds one file in memory.
 pub(crate) const CHUNK_BYTES: usize = 8 << 20;
 

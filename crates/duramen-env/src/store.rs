@@ -13,12 +13,18 @@ pub use sim::{SimStore, StoreCall, StoreCounts, StoreFault, StoreFaults};
 
 /// Holds objects by name. A name consists of non-empty segments that are separated by `/`.
 ///
-/// Every request has a deadline. A write that failed or was dropped may still take effect, even
+/// Every request of a node has a deadline. A write that failed or was dropped may still take effect, even
 /// after later requests.
 pub trait Store: Send + Sync + fmt::Debug {
     /// Creates or replaces an object, atomically and durably. Its content is the concatenation of
     /// `parts`. An upload over a network carries a checksum, which the implementation computes.
     fn put<'a>(&'a self, name: &'a str, parts: Vec<Bytes>) -> Boxed<'a, Result<(), StoreError>>;
+
+    /// Like [`Self::put`], but fails with [`StoreError::Exists`] instead of replacing an object.
+    fn create<'a>(&'a self, name: &'a str, content: Bytes) -> Boxed<'a, Result<(), StoreError>>;
+
+    /// Returns a whole object. Fails with [`StoreError::TooLarge`] if it exceeds `bytes_max`.
+    fn read<'a>(&'a self, name: &'a str, bytes_max: u64) -> Boxed<'a, Result<Bytes, StoreError>>;
 
     /// Returns exactly the bytes of a range. Fails if the range is empty or exceeds the object.
     fn get<'a>(&'a self, name: &'a str, range: Range<u64>) -> Boxed<'a, Result<Bytes, StoreError>>;
@@ -38,6 +44,19 @@ pub trait Store: Send + Sync + fmt::Debug {
 
     /// Deletes an object. Succeeds if the object is missing.
     fn delete<'a>(&'a self, name: &'a str) -> Boxed<'a, Result<(), StoreError>>;
+
+    /// Deletes objects in any order, with as few requests as the store allows. It can fail after some.
+    fn delete_all<'a>(&'a self, names: &'a [String]) -> Boxed<'a, Result<(), StoreError>> {
+        Box::pin(async move {
+            for name in names {
+                self.delete(name).await?;
+            }
+            Ok(())
+        })
+    }
+
+    /// Returns the folders at the top of the store, without listing their objects.
+    fn folders(&self) -> Boxed<'_, Result<Vec<String>, StoreError>>;
 
     /// Returns one page of the objects whose names start with `prefix`. `page` is `None` for the
     /// first page, and then [`Page::next`]. Listed objects may be deleted between the calls.
@@ -65,6 +84,10 @@ pub struct Page {
 pub enum StoreError {
     /// The object does not exist.
     Missing,
+    /// The object that should be created exists.
+    Exists,
+    /// The object is larger than its reader allows.
+    TooLarge,
     /// The credentials are wrong, have expired or lack a permission.
     Denied(String),
     /// The deadline has passed.
@@ -85,6 +108,8 @@ impl fmt::Display for StoreError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Missing => f.write_str("the object does not exist"),
+            Self::Exists => f.write_str("the object exists already"),
+            Self::TooLarge => f.write_str("the object is too large"),
             Self::Denied(reason) => write!(f, "the store denied access: {reason}"),
             Self::TimedOut => f.write_str("the store did not respond in time"),
             Self::Other(reason) => f.write_str(reason),

@@ -7,17 +7,22 @@ use bytes::Bytes;
 use duramen_command::error::full_text;
 use duramen_env::Boxed;
 use duramen_env::store::{Page, Sink, Store, StoreError};
-use futures::TryStreamExt as _;
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};
+use futures::future::try_join_all;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
 use object_store::path::Path;
-use object_store::{Error, GetOptions, ObjectStore as _, ObjectStoreExt as _, PutPayload};
+use object_store::{GetOptions, ObjectStore as _, ObjectStoreExt as _, PutMode, PutPayload};
 
-use crate::request::{check_name, with_deadline};
+use crate::error::classify;
+use crate::location::key_prefix;
+use crate::request::{Patience, check_name};
 use crate::{limits, s3};
 
 pub(crate) struct Bucket {
     client: AmazonS3,
+    batch_client: AmazonS3,
+    patience: Patience,
     /// Empty, or ends with a slash.
     prefix: String,
 }
@@ -31,21 +36,35 @@ impl fmt::Debug for Bucket {
 
 impl Bucket {
     pub(crate) fn open(
-        mut settings: AmazonS3Builder,
+        settings: AmazonS3Builder,
         bucket: &str,
         prefix: &str,
+        patience: Patience,
     ) -> Result<Self, StoreError> {
-        if settings.get_config_value(&AmazonS3ConfigKey::Checksum).is_none() {
-            // Signing the payload needs SHA-256, which is much slower. The CRC's header is signed.
-            settings =
-                settings.with_checksum_algorithm(Checksum::CRC64NVME).with_unsigned_payload(true);
-        }
-        let mut prefix = String::from(Path::parse(prefix).map_err(|it| classify(it.into()))?);
+        let mut prefix = key_prefix(prefix);
         if !prefix.is_empty() {
             prefix.push('/');
         }
-        let client = s3::build(settings, bucket, limits::RETRY_TIME).map_err(classify)?;
-        Ok(Self { client, prefix })
+        let clients =
+            s3::connect(settings.with_bucket_name(bucket), patience).map_err(|error| {
+                let mut text = full_text(&error);
+                if text.contains("CA certificates") {
+                    text.push_str("; install them, or set SSL_CERT_FILE");
+                }
+                StoreError::Other(text)
+            })?;
+        Ok(Self { client: clients.single, batch_client: clients.batch, patience, prefix })
+    }
+
+    fn delete_batch<'a>(&'a self, names: &'a [String]) -> Boxed<'a, Result<(), StoreError>> {
+        self.patience.limit(0, async move {
+            let mut keys = Vec::new();
+            for name in names {
+                keys.push(Ok(self.key(name)?));
+            }
+            let deleted = self.batch_client.delete_stream(stream::iter(keys).boxed());
+            deleted.try_collect::<Vec<Path>>().await.map(drop).map_err(classify)
+        })
     }
 
     fn key(&self, name: &str) -> Result<Path, StoreError> {
@@ -54,32 +73,39 @@ impl Bucket {
     }
 }
 
-fn classify(error: Error) -> StoreError {
-    let text = full_text(&error);
-    match error {
-        Error::NotFound { .. } if !text.contains("NoSuchBucket") => StoreError::Missing,
-        Error::PermissionDenied { .. } | Error::Unauthenticated { .. } => StoreError::Denied(text),
-        // The library has no variants for a denied listing, an expired token or a timeout.
-        _ if text.contains("403 Forbidden") || text.contains("ExpiredToken") => {
-            StoreError::Denied(text)
-        }
-        _ if text.contains("timed out") => StoreError::TimedOut,
-        _ => StoreError::Other(text),
-    }
-}
-
 impl Store for Bucket {
     fn put<'a>(&'a self, name: &'a str, parts: Vec<Bytes>) -> Boxed<'a, Result<(), StoreError>> {
         let payload: PutPayload = parts.into_iter().collect();
-        with_deadline(payload.content_length() as u64, async move {
+        self.patience.limit(payload.content_length() as u64, async move {
             let key = self.key(name)?;
             self.client.put(&key, payload).await.map(drop).map_err(classify)
         })
     }
 
+    fn create<'a>(&'a self, name: &'a str, content: Bytes) -> Boxed<'a, Result<(), StoreError>> {
+        self.patience.limit(content.len() as u64, async move {
+            let key = self.key(name)?;
+            let created = self.client.put_opts(&key, content.into(), PutMode::Create.into()).await;
+            created.map(drop).map_err(classify)
+        })
+    }
+
+    fn read<'a>(&'a self, name: &'a str, bytes_max: u64) -> Boxed<'a, Result<Bytes, StoreError>> {
+        Box::pin(async move {
+            let key = self.key(name)?;
+            let head = async { self.client.get(&key).await.map_err(classify) };
+            let response = self.patience.limit(0, head).await?;
+            let bytes = response.meta.size;
+            if bytes > bytes_max {
+                return Err(StoreError::TooLarge);
+            }
+            self.patience.limit(bytes, async { response.bytes().await.map_err(classify) }).await
+        })
+    }
+
     fn get<'a>(&'a self, name: &'a str, range: Range<u64>) -> Boxed<'a, Result<Bytes, StoreError>> {
         let length = range.end.saturating_sub(range.start);
-        with_deadline(length, async move {
+        self.patience.limit(length, async move {
             let key = self.key(name)?;
             let bytes = self.client.get_range(&key, range.clone()).await.map_err(classify)?;
             if bytes.len() as u64 != length {
@@ -95,7 +121,7 @@ impl Store for Bucket {
         range: Range<u64>,
         sink: Sink<'a>,
     ) -> Boxed<'a, Result<(), StoreError>> {
-        with_deadline(range.end.saturating_sub(range.start), async move {
+        self.patience.limit(range.end.saturating_sub(range.start), async move {
             let options = GetOptions::new().with_range(Some(range.clone()));
             let response =
                 self.client.get_opts(&self.key(name)?, options).await.map_err(classify)?;
@@ -112,14 +138,14 @@ impl Store for Bucket {
     }
 
     fn size<'a>(&'a self, name: &'a str) -> Boxed<'a, Result<u64, StoreError>> {
-        with_deadline(0, async move {
+        self.patience.limit(0, async move {
             let key = self.key(name)?;
             self.client.head(&key).await.map(|object| object.size).map_err(classify)
         })
     }
 
     fn delete<'a>(&'a self, name: &'a str) -> Boxed<'a, Result<(), StoreError>> {
-        with_deadline(0, async move {
+        self.patience.limit(0, async move {
             let key = self.key(name)?;
             match self.client.delete(&key).await.map_err(classify) {
                 Err(StoreError::Missing) => Ok(()),
@@ -128,12 +154,35 @@ impl Store for Bucket {
         })
     }
 
+    fn delete_all<'a>(&'a self, names: &'a [String]) -> Boxed<'a, Result<(), StoreError>> {
+        Box::pin(async move {
+            for names in names.chunks(limits::DELETION_OBJECTS) {
+                if names.len() > 1 && self.delete_batch(names).await.is_ok() {
+                    continue;
+                }
+                for names in names.chunks(limits::DELETIONS_IN_PARALLEL) {
+                    let deletions: Vec<_> = names.iter().map(|name| self.delete(name)).collect();
+                    try_join_all(deletions).await?;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    fn folders(&self) -> Boxed<'_, Result<Vec<String>, StoreError>> {
+        self.patience.limit(0, async move {
+            let root = Path::parse(&self.prefix).map_err(|it| classify(it.into()))?;
+            let found = self.client.list_with_delimiter(Some(&root)).await.map_err(classify)?;
+            Ok(found.common_prefixes.iter().filter_map(Path::filename).map(str::to_owned).collect())
+        })
+    }
+
     fn list<'a>(
         &'a self,
         prefix: &'a str,
         page: Option<&'a str>,
     ) -> Boxed<'a, Result<Page, StoreError>> {
-        with_deadline(0, async move {
+        self.patience.limit(0, async move {
             let prefix = format!("{}{prefix}", self.prefix);
             let options =
                 PaginatedListOptions { page_token: page.map(str::to_owned), ..Default::default() };
@@ -162,13 +211,13 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap());
         // Fixed keys switch the search for the machine's role off.
-        let settings = AmazonS3Builder::new()
+        let settings = s3::settings(std::iter::empty())
             .with_access_key_id("dummy")
             .with_secret_access_key("dummy")
             .with_metadata_endpoint(endpoint.as_str())
             .with_endpoint(endpoint)
             .with_allow_http(true);
-        (Bucket::open(settings, "bucket", "tier/").unwrap(), listener)
+        (Bucket::open(settings, "bucket", "tier/", Patience::Brief).unwrap(), listener)
     }
 
     /// Responds to one request, and returns its text.

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::path::PathBuf;
 
+use object_store::path::Path;
+
 /// Where a store keeps its objects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Location {
@@ -27,6 +29,21 @@ impl Location {
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         Some(Self::S3 { bucket: bucket.into(), prefix: prefix.into() })
     }
+
+    /// Returns where earlier versions kept the backups and catalogs of this location, if that is
+    /// elsewhere. They escaped characters such as `~` and `é` in a prefix.
+    #[must_use]
+    pub fn escaped(&self) -> Option<Self> {
+        let Self::S3 { bucket, prefix } = self else { return None };
+        let escaped = String::from(Path::from(prefix.as_str()));
+        (escaped != key_prefix(prefix))
+            .then(|| Self::S3 { bucket: bucket.clone(), prefix: escaped })
+    }
+}
+
+/// Returns a prefix without its outer slashes. Escapes it only if it cannot start a key, as `a/..`.
+pub(crate) fn key_prefix(prefix: &str) -> String {
+    Path::parse(prefix).unwrap_or_else(|_| Path::from(prefix)).into()
 }
 
 impl fmt::Display for Location {

@@ -15,15 +15,37 @@ pub(crate) fn check_name(name: &str) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Limits the duration of a request that transfers this many bytes.
-pub(crate) fn with_deadline<'a, T: Send + 'a>(
-    bytes: u64,
-    request: impl Future<Output = Result<T, StoreError>> + Send + 'a,
-) -> Boxed<'a, Result<T, StoreError>> {
-    let time = limits::REQUEST_TIME + Duration::from_secs(bytes / limits::BYTES_PER_SECOND_MIN);
-    Box::pin(
-        async move { tokio::time::timeout(time, request).await.map_err(|_| StoreError::TimedOut)? },
-    )
+/// How long a request may take.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Patience {
+    /// For a node, which reports a failure and repeats its work.
+    Brief,
+    /// For a command, which a failure would end.
+    Long,
+}
+
+impl Patience {
+    pub(crate) const fn retry_time(self) -> Duration {
+        match self {
+            Self::Brief => limits::RETRY_TIME,
+            Self::Long => limits::COMMAND_RETRY_TIME,
+        }
+    }
+
+    /// Limits the duration of a request that transfers this many bytes.
+    pub(crate) fn limit<'a, T: Send + 'a>(
+        self,
+        bytes: u64,
+        request: impl Future<Output = Result<T, StoreError>> + Send + 'a,
+    ) -> Boxed<'a, Result<T, StoreError>> {
+        if self == Self::Long {
+            return Box::pin(request);
+        }
+        let time = limits::REQUEST_TIME + Duration::from_secs(bytes / limits::BYTES_PER_SECOND_MIN);
+        Box::pin(async move {
+            tokio::time::timeout(time, request).await.map_err(|_| StoreError::TimedOut)?
+        })
+    }
 }
 
 #[cfg(test)]
@@ -32,7 +54,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn hanging_request_times_out() {
-        assert_eq!(with_deadline::<()>(1, std::future::pending()).await, Err(StoreError::TimedOut));
+        assert_eq!(
+            Patience::Brief.limit::<()>(1, std::future::pending()).await,
+            Err(StoreError::TimedOut)
+        );
     }
 
     #[test]

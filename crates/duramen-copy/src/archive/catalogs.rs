@@ -1,13 +1,15 @@
 //! Finds the catalogs in a tier. Those of one cluster form an archive.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use duramen_command::error::CliError;
+use duramen_env::store::Store;
 use duramen_report::time;
 use duramen_types::{ClusterId, Timestamp};
 
+use super::Archive;
 use super::format::MANIFESTS;
-use super::{Archive, dir};
 
 /// The archive's folder below the id of its cluster.
 const FOLDER: &str = "catalog";
@@ -31,33 +33,29 @@ fn split(location: &str) -> Option<(&str, ClusterId)> {
 }
 
 impl Archive {
-    /// Opens a cluster's catalogs for writing.
-    pub(crate) fn create_catalogs(tier: &str, cluster: ClusterId) -> Result<Self, CliError> {
-        // The tier's own directory is never created, because its mount may be missing.
-        if let Some(base) = Self::open(tier)?.dir {
-            dir::create_within(&base, &format!("{cluster}/{FOLDER}"))?;
+    /// Returns a cluster's catalogs in the store of a tier.
+    pub(crate) fn catalogs(store: &Arc<dyn Store>, tier: &str, cluster: ClusterId) -> Self {
+        Self {
+            folder: format!("{cluster}/{FOLDER}/"),
+            tier: Some(tier.to_owned()),
+            ..Self::new(location_of(tier, cluster), Arc::clone(store))
         }
-        Ok(Self { tier: Some(tier.to_owned()), ..Self::open(&location_of(tier, cluster))? })
     }
 
     /// Opens the backups at a location, or else the catalogs of each cluster there.
     pub(crate) async fn find(location: &str) -> Result<Vec<Self>, CliError> {
-        let archive = Self::open(location)?;
+        let archive = Self::open(location)?.or_escaped().await?;
         if !archive.numbers().await?.is_empty() {
             let parent = location.trim_end_matches('/').strip_suffix(FOLDER).and_then(split);
             return Ok(vec![Self { tier: parent.map(|it| it.0.to_owned()), ..archive }]);
         }
-        let listed = archive.store.list_with_delimiter(None).await;
-        let folders = listed.map_err(|error| archive.failed("list", "", &error))?.common_prefixes;
-        let below =
-            folders.iter().filter_map(|it| Some((location, ClusterId::parse(it.filename()?)?)));
+        let folders = archive.store.folders().await;
+        let folders = folders.map_err(|error| archive.failed("list", "", &error))?;
+        let below = folders.iter().filter_map(|it| Some((location, ClusterId::parse(it)?)));
         let mut found = Vec::new();
         for (tier, cluster) in split(location).into_iter().chain(below) {
-            let place = location_of(tier, cluster);
-            if archive.dir.is_some() && std::fs::exists(&place).is_ok_and(|exists| !exists) {
-                continue;
-            }
-            let catalogs = Self { tier: Some(tier.to_owned()), ..Self::open(&place)? };
+            let catalogs =
+                Self::catalogs(&Self::open(tier)?.store, tier, cluster).or_escaped().await?;
             if !catalogs.numbers().await?.is_empty() {
                 found.push(catalogs);
             }
@@ -87,7 +85,13 @@ impl Archive {
                 Ok(manifest) => time::show(Timestamp::from_millis(manifest.time)),
                 Err(_) => "not readable".to_owned(),
             };
-            choices.push(format!("{} ({state})", archive.location));
+            // An escaped location would not lead to the tier's objects.
+            let cluster = archive.location.strip_suffix(FOLDER).and_then(split);
+            let location = match (&archive.tier, cluster) {
+                (Some(tier), Some((_, cluster))) => location_of(tier, cluster),
+                _ => archive.location,
+            };
+            choices.push(format!("{location} ({state})"));
         }
         let choices = choices.join(", ");
         Err(CliError::Failed(format!("several clusters have catalogs; use one of {choices}")))

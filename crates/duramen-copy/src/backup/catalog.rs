@@ -44,7 +44,7 @@ pub fn update_catalogs<'a>(
     address: &'a str,
 ) -> LocalBoxFuture<'a, Result<CatalogState, CliError>> {
     Box::pin(async move {
-        let archive = Archive::create_catalogs(&tier.url, cluster)?;
+        let archive = Archive::catalogs(&tier.store, &tier.url, cluster);
         if let Some(number) = archive.numbers().await?.pop_last() {
             let manifest = archive.read_manifest(number).await?;
             let time = manifest.time;

@@ -271,6 +271,31 @@ impl Store for SimStore {
         Box::pin(self.request(StoreCall::Put, Some(change), |_| Ok(())))
     }
 
+    fn create<'a>(&'a self, name: &'a str, content: Bytes) -> Boxed<'a, Result<(), StoreError>> {
+        Box::pin(async move {
+            self.request(StoreCall::Put, None, |_| Ok(())).await?;
+            let mut state = self.state();
+            state.counts.bytes_written += content.len() as u64;
+            if state.objects.contains_key(name) {
+                return Err(StoreError::Exists);
+            }
+            state.objects.insert(name.to_owned(), content);
+            Ok(())
+        })
+    }
+
+    fn read<'a>(&'a self, name: &'a str, bytes_max: u64) -> Boxed<'a, Result<Bytes, StoreError>> {
+        Box::pin(async move {
+            let find = |objects: &Objects| objects.get(name).cloned().ok_or(StoreError::Missing);
+            let content = self.request(StoreCall::Get, None, find).await?;
+            if content.len() as u64 > bytes_max {
+                return Err(StoreError::TooLarge);
+            }
+            self.state().counts.bytes_read += content.len() as u64;
+            Ok(content)
+        })
+    }
+
     fn get<'a>(&'a self, name: &'a str, range: Range<u64>) -> Boxed<'a, Result<Bytes, StoreError>> {
         let request = self.request(StoreCall::Get, None, move |objects| {
             let content = objects.get(name).ok_or(StoreError::Missing)?;
@@ -310,6 +335,15 @@ impl Store for SimStore {
 
     fn delete<'a>(&'a self, name: &'a str) -> Boxed<'a, Result<(), StoreError>> {
         Box::pin(self.request(StoreCall::Delete, Some((name.to_owned(), None)), |_| Ok(())))
+    }
+
+    fn folders(&self) -> Boxed<'_, Result<Vec<String>, StoreError>> {
+        Box::pin(self.request(StoreCall::List, None, |objects| {
+            let names = objects.keys().filter_map(|name| name.split_once('/'));
+            let mut folders: Vec<String> = names.map(|(folder, _)| folder.to_owned()).collect();
+            folders.dedup();
+            Ok(folders)
+        }))
     }
 
     fn list<'a>(

@@ -68,6 +68,7 @@ fn announce(config: &ServerConfig) {
         external_listen = config.external.listen,
         kafka_external_listen = config.external.kafka_listen,
         protocols = ?config.protocols,
+        tier = config.tier.as_ref().map(|it| it.location.to_string()),
         security = ?config.security.mode,
         version = env!("CARGO_PKG_VERSION"),
         "the node is starting"

@@ -55,7 +55,7 @@ impl TierSettings {
 
     pub(super) fn open(&self, env: &Env) -> Result<TierOptions, CliError> {
         let url = self.location.to_string();
-        let store = duramen_store::open(&self.location, &env.tasks)
+        let store = duramen_store::open_for_node(&self.location, &env.tasks)
             .map_err(|error| CliError::Failed(format!("could not open {url}: {error}")))?;
         Ok(TierOptions {
             store,
