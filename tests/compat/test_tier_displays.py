@@ -57,7 +57,7 @@ def test_outage_of_the_store_is_shown_until_it_ends(servers):
     assert tier(servers)["pending_age_ms"] > 0
     assert metric(servers, "store_errors_total") > 0
     assert "partition 0: " in output(servers, "topic describe history")
-    assert has_findings(servers, "tier-stalled")
+    wait_for(lambda: has_findings(servers, "tier-stalled", "tier-store"))
 
     (servers.home / "unmounted").rename(servers.home / "tier")
     wait_for(lambda: tier(servers).get("tier_end_offset") == 2 and has_findings(servers))
@@ -77,7 +77,7 @@ def test_no_catalog_is_written_into_an_empty_mount_point(servers):
     wait_for_failures()
     assert not any(mount.glob("*/catalog"))
     output(servers, "produce history", "second\n")
-    wait_for(lambda: "check that it is mounted" in (tier(servers).get("last_error") or ""))
+    wait_for(lambda: "check --tier and its mount" in (tier(servers).get("last_error") or ""))
 
 
 def test_only_tiered_topics_show_a_tier_and_need_a_store(servers):

@@ -29,6 +29,7 @@
 mod deletions;
 mod harness;
 mod kafka;
+mod leaders;
 mod reads;
 mod restores;
 mod uploads;

@@ -5,6 +5,7 @@
 
 mod cache;
 mod error;
+mod failures;
 pub(crate) mod requests;
 mod verify;
 
@@ -13,6 +14,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duramen_env::Tasks;
+use duramen_env::panics::lock;
 use duramen_raft::tier::{Entry, Footer, Item, List, Span};
 use duramen_transaction::AbortedRanges;
 use duramen_types::{Offset, Term};
@@ -20,6 +22,7 @@ use futures::FutureExt as _;
 
 use self::cache::Cache;
 pub use self::error::TierError;
+use self::failures::FailedRead;
 use self::requests::Part;
 pub use self::verify::{VerifiedTier, verify_tier};
 use crate::limits;
@@ -69,6 +72,11 @@ impl Loaded {
 impl Cold {
     pub(crate) fn new(tasks: &Tasks, options: Option<&TierOptions>) -> Self {
         Self(options.map(|it| Cache::new(tasks.clone(), Arc::clone(&it.store), it.cache_bytes)))
+    }
+
+    /// Returns the last failed read, if it is recent and has not succeeded since.
+    pub(crate) fn failed_read(&self) -> Option<FailedRead> {
+        lock(&self.0.as_ref()?.failures).recent()
     }
 
     fn cache(&self) -> Result<&Arc<Cache>, TierError> {

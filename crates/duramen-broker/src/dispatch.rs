@@ -11,7 +11,7 @@ use duramen_env::Boxed;
 use duramen_metadata::Topic;
 use duramen_node::{Attachments, NewReplica, Services};
 use duramen_raft::{RaftGroup, StateMachine};
-use duramen_types::{PartitionId, TopicPartition};
+use duramen_types::{NodeId, PartitionId, TopicPartition};
 
 use crate::access::serving_node::ServingNode;
 use crate::features::Features;
@@ -47,8 +47,15 @@ impl Services for Dispatch {
         Box::new(Opening { dispatch: self, partition: id.partition, shard })
     }
 
+    fn may_return_leadership(&self, topic: &Topic, to: NodeId) -> bool {
+        self.features.tier.may_return_leadership(topic, to)
+    }
+
     fn answer(&self, call: Bytes) -> Boxed<'_, Bytes> {
-        Box::pin(async move { format::encode(&self.answer_peer(&call).await) })
+        Box::pin(async move {
+            let answer = self.answer_peer(&call).await;
+            format::encode(&answer.map_err(|it| it.at_level(self.local.metadata().level())))
+        })
     }
 }
 

@@ -93,7 +93,7 @@ pub use queues::{
 };
 pub use schemas::{SchemaError, SchemaReader, Schemas};
 pub use series::Samples;
-pub use tier::{Tier, TierStatus};
+pub use tier::{CatalogStatus, Tier, TierStatus};
 pub use topics::replacement::{ReplacementDescription, ReplacementState};
 pub use topics::routes::{ClusterRoutes, PartitionRoute, TopicRoutes};
 pub use topics::{ConfigValue, PartitionDescription, TopicDescription, Topics};

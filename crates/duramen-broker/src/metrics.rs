@@ -251,8 +251,6 @@ pub(crate) fn partition_tier(tier: &PartitionTier) {
 
 pub(crate) fn tier(stalled: u32, disk_full_in_ms: Option<u64>) {
     metrics::gauge!(TIER_PARTITIONS_STALLED).set(f64::from(stalled));
-    // An alert can only see the increase of a series that exists.
-    store::count_damaged(0);
     if let Some(ms) = disk_full_in_ms {
         metrics::gauge!(TIER_DISK_FULL_SECONDS).set(Duration::from_millis(ms).as_secs_f64());
     }

@@ -31,7 +31,7 @@ pub(crate) async fn run(
         replication::run(local).boxed(),
         balance::run(local).boxed(),
         ready::run(local).boxed(),
-        preferred::run(local).boxed(),
+        preferred::run(local, services).boxed(),
         scrub::run(local).boxed(),
         disk::run(local).boxed(),
         clock::run(local).boxed(),

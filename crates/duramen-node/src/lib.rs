@@ -29,7 +29,7 @@ pub use error::{NodeError, with_causes};
 pub use identity::{Founder, Identity, IdentityError, Phase, RECOVERY_MARKER, is_recovering};
 pub use leadership::bounds;
 pub use leadership::successors::is_caught_up;
-pub use leadership::transfer::{ask_to_lead, lead};
+pub use leadership::transfer::{ask_to_lead, hand_over, lead};
 pub use lifecycle::{Lifecycle, NotServing, StartServices};
 pub use local_node::free_space::FreeSpace;
 pub use local_node::open_replica::{Attachments, OpenReplica};

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use duramen_env::Boxed;
 use duramen_metadata::Topic;
 use duramen_raft::{RaftGroup, StateMachine};
-use duramen_types::TopicPartition;
+use duramen_types::{NodeId, TopicPartition};
 
 use crate::local_node::open_replica::Attachments;
 
@@ -17,6 +17,9 @@ pub trait Services: Send + Sync {
 
     /// Prepares a replica that the node is about to open.
     fn prepare_replica(&self, id: TopicPartition, topic: &Topic) -> Box<dyn NewReplica + '_>;
+
+    /// Whether the leadership of a topic's partitions may return from this node to another one.
+    fn may_return_leadership(&self, topic: &Topic, to: NodeId) -> bool;
 
     /// Answers a call that another node has sent with [`crate::forward`].
     fn answer(&self, call: Bytes) -> Boxed<'_, Bytes>;

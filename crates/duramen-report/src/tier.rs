@@ -15,6 +15,18 @@ pub struct TierReport {
     pub has_store: bool,
     pub disk_full_in_ms: Option<u64>,
     pub partitions: Vec<PartitionTierJson>,
+    pub store_error: Option<String>,
+    pub read_error: Option<String>,
+    pub catalog: Option<CatalogReport>,
+}
+
+/// The state of the catalogs, according to the node that writes them.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct CatalogReport {
+    pub age_ms: Option<u64>,
+    pub overdue: bool,
+    pub last_error: Option<String>,
+    pub stale_partitions: u32,
 }
 
 /// The tier of a topic. Sizes and `disk_full_in_ms` need the permission to describe the cluster.
@@ -68,6 +80,14 @@ impl From<v1::TierReport> for TierReport {
             has_store: told.has_store,
             disk_full_in_ms: told.disk_full_in_ms,
             partitions: partitions.collect(),
+            store_error: told.store_error,
+            read_error: told.read_error,
+            catalog: told.catalog.map(|it| CatalogReport {
+                age_ms: it.age_ms,
+                overdue: it.overdue,
+                last_error: it.last_error,
+                stale_partitions: it.stale_partitions,
+            }),
         }
     }
 }
@@ -99,7 +119,7 @@ mod tests {
     fn newest_leader_and_fullest_disk_count() {
         let report = |partition, tier_end_offset, disk_full_in_ms| {
             let led = PartitionTierJson { partition, tier_end_offset, ..Default::default() };
-            TierReport { has_store: true, disk_full_in_ms, partitions: vec![led] }
+            TierReport { disk_full_in_ms, partitions: vec![led], ..TierReport::default() }
         };
         let reports = vec![report(1, 5, None), report(0, 3, Some(9)), report(1, 7, Some(8))];
         let merged = TierJson::merge(reports).unwrap();

@@ -14,7 +14,7 @@ use futures::future::join;
 
 use super::harness::{FIRST, TOPIC, pass, play, play_with, until, value};
 
-fn misconfigure_first(options: &mut StartOptions) {
+pub(super) fn misconfigure_first(options: &mut StartOptions) {
     if options.node.id.get() == 1 {
         options.tier.as_mut().unwrap().store = Arc::new(SimStore::new(2));
     }
@@ -166,12 +166,20 @@ fn new_replica_copies_only_the_local_part() {
 
 #[test]
 fn node_with_another_store_causes_no_trim() {
-    play_with(3, misconfigure_first, async |scene| {
+    // At this level, the node keeps its leadership.
+    let configure = |options: &mut StartOptions| {
+        options.node.level = FeatureLevel::THIRTEEN;
+        misconfigure_first(options);
+    };
+    play_with(3, configure, async |scene| {
         scene.create(1, &[]).await.unwrap();
         scene.elect(1).await;
         scene.write(0..20).await;
-        pass(6).await;
-        let error = scene.views().await[0].replicas[&1].last_error.clone().unwrap();
+        let error = loop {
+            if let Some(error) = scene.views().await[0].replicas[&1].last_error.clone() {
+                break error;
+            }
+        };
         assert!(error.contains("only 1 of 3"), "{error}");
         scene.reach(|it| it.local_start_offset.get() == 0 && it.tier_bytes == 0).await;
         scene.elect(2).await;

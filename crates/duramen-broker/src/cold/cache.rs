@@ -10,16 +10,16 @@ use std::time::Duration;
 
 use duramen_env::Tasks;
 use duramen_env::panics::lock;
-use duramen_env::store::{Store, StoreError};
+use duramen_env::store::Store;
 use duramen_raft::tier::{Block, Entry, Item, Name};
 use duramen_types::{ClusterId, TopicPartition};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::TierError;
+use super::failures::Failures;
 use super::requests::{Part, range_of, read, read_blocks};
 use crate::limits;
-use crate::metrics::store::count_damaged;
 
 /// Each part counts at least this much, which keeps the table short.
 const PART_BYTES_MIN: u64 = 64 << 10;
@@ -28,7 +28,7 @@ const PART_BYTES_MIN: u64 = 64 << 10;
 const ROOM_INTERVAL: Duration = Duration::from_millis(5);
 
 /// An object, whether it is adopted (which removes its epochs), and a position in it.
-type Key = (ClusterId, TopicPartition, Name, bool, u64);
+pub(super) type Key = (ClusterId, TopicPartition, Name, bool, u64);
 
 type Outcome = watch::Receiver<Option<Result<Part, TierError>>>;
 
@@ -38,6 +38,7 @@ pub(super) struct Cache {
     store: Arc<dyn Store>,
     bytes_max: u64,
     slots: Mutex<BTreeMap<Key, Slot>>,
+    pub(super) failures: Mutex<Failures>,
     /// Held by the load that gets the next free memory.
     turn: tokio::sync::Mutex<()>,
 }
@@ -87,6 +88,7 @@ impl Cache {
             store,
             bytes_max,
             slots: Mutex::default(),
+            failures: Mutex::default(),
             turn: tokio::sync::Mutex::new(()),
         })
     }
@@ -218,14 +220,7 @@ impl Cache {
     }
 
     fn finish(&self, load: &Load, result: Result<Part, TierError>) {
-        if let Err(
-            error @ (TierError::Damaged { .. }
-            | TierError::Store { error: StoreError::Missing, .. }),
-        ) = &result
-        {
-            count_damaged(1);
-            tracing::warn!(%error, "could not read from the tier");
-        }
+        lock(&self.failures).note(load.key, result.as_ref().err());
         if let Some(slot) = lock(&self.slots).get_mut(&load.key) {
             slot.stage =
                 if result.is_ok() { Stage::Unread(Instant::now()) } else { Stage::Loading };

@@ -13,9 +13,13 @@ pub enum TierError {
     #[error("this node has no object store: start it with --tier URL")]
     NoStore,
     #[error(
-        "only {found} of {nodes} nodes have reached this store: start every node with the same --tier"
+        "only {found} of {nodes} nodes have reached this store so far; if that lasts, compare their --tier and credentials"
     )]
     NotShared { found: usize, nodes: usize },
+    #[error("the store lacks the uploaded object {key}: check --tier and its mount")]
+    HistoryMissing { key: String },
+    #[error("the store has not been checked yet")]
+    Unchecked,
     #[error("the store has lost {key}: check that it is mounted")]
     MarkerLost { key: String },
     #[error("{key}: {error}")]

@@ -99,12 +99,25 @@ pub(crate) async fn keys(
     prefix: &str,
     test: super::Predicate<'_, str>,
 ) -> Result<Vec<String>, TierError> {
+    keys_until(store, prefix, test, &|_| false).await
+}
+
+/// Like [`keys`], but requests no further page after one whose last key is too far.
+pub(crate) async fn keys_until(
+    store: &dyn Store,
+    prefix: &str,
+    test: super::Predicate<'_, str>,
+    is_too_far: super::Predicate<'_, str>,
+) -> Result<Vec<String>, TierError> {
     let (mut keys, mut token) = (Vec::new(), None::<String>);
     loop {
         let page = in_time(prefix, 0, store.list(prefix, token.as_deref())).await?;
+        // A few stores list in no order.
+        let is_done =
+            page.objects.is_sorted() && page.objects.last().is_some_and(|(key, _)| is_too_far(key));
         keys.extend(page.objects.into_iter().map(|(key, _)| key).filter(|key| test(key.as_str())));
         token = page.next;
-        if token.is_none() {
+        if is_done || token.is_none() {
             return Ok(keys);
         }
     }

@@ -41,6 +41,7 @@ impl Dispatch {
             PeerCall::Consumers(queues) => {
                 Ok(Answer::Consumers(features.housekeeping.own_consumers(&queues)))
             }
+            PeerCall::Store => Ok(Answer::Store(features.tier.store_state())),
             PeerCall::Grpc(origin, question) => {
                 features.housekeeping.answer_grpc(Caller::from(*origin), question).await
             }

@@ -12,8 +12,8 @@ use duramen_record::PlainRecord;
 use duramen_schema::{Change, Outcome, RegistryError};
 use duramen_transaction::TransactionError;
 use duramen_types::{
-    ErrorKind, LedgerId, MetadataIndex, NodeId, Offset, ProducerEpoch, QueueId, ReplicaId,
-    Sequence, TopicId, TopicPartition,
+    ErrorKind, FeatureLevel, LedgerId, MetadataIndex, NodeId, Offset, ProducerEpoch, QueueId,
+    ReplicaId, Sequence, Timestamp, TopicId, TopicPartition,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -43,6 +43,8 @@ pub(crate) enum PeerCall {
     Consumers(Vec<QueueId>),
     /// Like `Relay`, for the gRPC listener. Needs feature level 11.
     Grpc(Box<Origin>, Bytes),
+    /// Asks what the called node knows about its object store. Needs feature level 14.
+    Store,
 }
 
 /// A call for a queue in memory. The calling node has authorized it.
@@ -111,6 +113,26 @@ pub(crate) enum Answer {
     Schemas(Result<Outcome, RegistryError>),
     Relayed(Bytes),
     Consumers(Vec<Consumers>),
+    Store(StoreState),
+}
+
+/// What a node knows about its object store.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct StoreState {
+    pub(crate) check: StoreCheck,
+    /// The last append time and the key of the newest object of the node's replicas.
+    pub(crate) newest_object: Option<(Timestamp, String)>,
+    /// Whether the node has looked for that object since its replicas caught up.
+    pub(crate) has_looked: bool,
+}
+
+/// The result of a node's last check of its store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum StoreCheck {
+    Pending,
+    /// Has the time since the check began.
+    Passed(Duration),
+    Failed,
 }
 
 /// The errors that the calling node tells apart.
@@ -144,6 +166,18 @@ pub(crate) enum Failure {
     Transaction(TransactionError),
     /// Only for calls of feature level 9.
     QueueFull,
+    /// The leader could not read from its object store. Needs feature level 14.
+    Tier(String),
+}
+
+impl Failure {
+    /// Replaces a failure that the nodes of a feature level cannot decode.
+    pub(crate) fn at_level(self, level: FeatureLevel) -> Self {
+        match self {
+            Self::Tier(_) if level < FeatureLevel::FOURTEEN => Self::NotLeader(None),
+            known => known,
+        }
+    }
 }
 
 impl LeaderCall {
@@ -190,6 +224,7 @@ impl From<BrokerError> for Failure {
             }
             BrokerError::Queue(error) => Self::Queue(error),
             BrokerError::Transaction(error) => Self::Transaction(error),
+            BrokerError::Tier { reason } => Self::Tier(reason),
             BrokerError::Storage { reason } => Self::Storage(reason),
             BrokerError::Denied { who, operation, kind, name } => {
                 Self::Denied { who, operation, kind, name }
@@ -224,6 +259,7 @@ impl From<Failure> for BrokerError {
             Failure::Queue(error) => Self::Queue(error),
             Failure::Transaction(error) => Self::Transaction(error),
             Failure::Invalid(rule) => Self::invalid("request", rule),
+            Failure::Tier(reason) => Self::Tier { reason },
             Failure::Storage(reason) => Self::Storage { reason },
             Failure::Denied { who, operation, kind, name } => {
                 Self::Denied { who, operation, kind, name }
@@ -308,6 +344,16 @@ mod tests {
         let call = PeerCall::Relay(Box::new(crate::Caller::default().origin()), "x".into());
         assert!(matches!(encode(&call)[..], [6, .., 1, b'x']));
         check::<Answer>(&[11, 1, b'x'], "Relayed");
+    }
+
+    #[test]
+    fn states_of_stores_have_fixed_bytes() {
+        check::<PeerCall>(&[10], "Store");
+        check::<Answer>(&[13, 0, 0, 0], "Pending");
+        check::<Answer>(&[13, 1, 2, 0, 1, 4, 1, b'k', 1], "Passed(2s)");
+        check::<Answer>(&[13, 2, 0, 1], "Failed");
+        check::<Failure>(&[16, 1, b'x'], "Tier");
+        assert_eq!(encode(&Failure::Tier("x".into()).at_level(FeatureLevel::THIRTEEN))[..], [0, 0]);
     }
 
     #[test]

@@ -42,6 +42,13 @@ pub(crate) async fn route<F: Future<Output = Result<Answer, BrokerError>>>(
                 error = BrokerError::UnknownOutcome;
                 None
             }
+            Err(Failure::Tier(reason)) => {
+                // An earlier attempt may have had an effect.
+                if !matches!(error, BrokerError::UnknownOutcome) {
+                    error = BrokerError::Tier { reason };
+                }
+                None
+            }
             result => return Ok(result?),
         };
         note_leader(local, id, leader);
@@ -93,6 +100,7 @@ pub(crate) async fn send(
         | PeerCall::TopicReplies(..)
         | PeerCall::AwaitApplied(_)
         | PeerCall::Relay(..)
+        | PeerCall::Store
         | PeerCall::CleanOffset(..) => Duration::ZERO,
     };
     match forward(local, node, format::encode(&call), wait).await {

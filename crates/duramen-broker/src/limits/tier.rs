@@ -11,6 +11,27 @@ pub const TIER_REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// The pause after a failed request, so that clients cannot flood a store that is in trouble.
 pub const TIER_RETRY: Duration = Duration::from_secs(1);
 
+/// How often a node checks a store that works. Each check costs two requests.
+pub const TIER_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How often a node asks the others about their stores, and checks its own while any of them fails.
+pub const TIER_PEER_INTERVAL: Duration = Duration::from_secs(3);
+
+/// How long a node waits for such an answer, which comes from memory.
+pub const TIER_PEER_WAIT: Duration = Duration::from_secs(2);
+
+/// How long the first check waits for the replicas of all nodes, which know the newest object.
+pub const TIER_START_WAIT: Duration = Duration::from_secs(10);
+
+/// How long a new store may lack the markers of the other nodes before that is a failure.
+pub const TIER_MARKER_WAIT: Duration = Duration::from_secs(3);
+
+/// Failed checks in a row before a node hands its leaderships over. Single requests fail anywhere.
+pub const TIER_HAND_OVER_FAILURES: u32 = 3;
+
+/// How long a failed read is reported, unless it is repeated with success.
+pub const TIER_READ_FAILURE_KEPT: Duration = Duration::from_secs(600);
+
 /// Blocks, footers and pages that are loading or waiting for memory. This also bounds the connections.
 pub const TIER_LOADS_MAX: usize = 256;
 

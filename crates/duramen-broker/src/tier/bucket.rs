@@ -1,16 +1,16 @@
 //! This node's use of the store: its limits, and the markers of nodes and topics.
 
-use std::sync::{Mutex, OnceLock};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_env::panics::lock;
 use duramen_env::store::{Store, StoreError};
-use duramen_metadata::TierConfig;
-use futures::future::try_join_all;
 use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
+use super::health::Health;
 use crate::access::serving_node::ServingNode;
 use crate::cold::{Cold, TierError, requests};
 use crate::limits;
@@ -19,16 +19,19 @@ use crate::options::TierOptions;
 /// The memory of uploads is counted in this many shares of a full object.
 const SHARES: u64 = 64;
 
-/// Objects that one job deletes at the same time.
-const DELETIONS_IN_PARALLEL: usize = 8;
+/// Objects in one deletion. A store that deletes them singly must still meet the deadline.
+const DELETION_OBJECTS: usize = 250;
 
 #[derive(Debug)]
 pub(super) struct Bucket {
     pub(super) options: TierOptions,
     pub(super) cold: Cold,
+    pub(super) health: Arc<Health>,
     memory: Semaphore,
     /// When the rate allows the next upload.
     next_upload: Mutex<Option<Instant>>,
+    /// Whether this process has written the node's marker, which shows that it may write.
+    has_written: AtomicBool,
     /// One of the markers that have shown that most nodes use this store.
     seen_marker: OnceLock<String>,
 }
@@ -43,13 +46,15 @@ fn nodes_prefix(local: &ServingNode) -> String {
 }
 
 impl Bucket {
-    pub(super) fn new(options: TierOptions, cold: Cold) -> Self {
+    pub(super) fn new(options: TierOptions, cold: Cold, health: Arc<Health>) -> Self {
         let shares = usize::try_from(limits::TIER_OBJECTS_IN_FLIGHT * SHARES).unwrap_or(1);
         Self {
             options,
             cold,
+            health,
             memory: Semaphore::new(shares),
             next_upload: Mutex::default(),
+            has_written: AtomicBool::new(false),
             seen_marker: OnceLock::new(),
         }
     }
@@ -67,23 +72,39 @@ impl Bucket {
         requests::write(self.store(), key, vec![Bytes::from_static(b"duramen\n")]).await
     }
 
-    /// Writes this node's marker as soon as the cluster has a tiered topic.
-    pub(super) async fn register(&self, local: &ServingNode) {
-        let key = format!("{}{}", nodes_prefix(local), local.host.identity().node);
-        loop {
-            let is_needed =
-                local.metadata().state().topics().any(|it| TierConfig::is_enabled(&it.settings));
-            if is_needed && self.mark(&key).await.is_ok() {
-                return;
+    /// Checks that the store has the cluster's newest object and the markers of most nodes. A store
+    /// without that object gets no marker.
+    pub(super) async fn check(
+        &self,
+        local: &ServingNode,
+        newest_object: Option<&str>,
+    ) -> Result<(), TierError> {
+        if let Some(key) = newest_object {
+            self.find_object(key).await?;
+        }
+        self.check_shared(local).await
+    }
+
+    /// Fails unless the last check has passed, and the store is still the same.
+    pub(super) async fn confirm(&self, local: &ServingNode) -> Result<(), TierError> {
+        self.health.checked().await?;
+        self.check_shared(local).await
+    }
+
+    /// Reads a byte, because a store may show the size of an object that it cannot decrypt.
+    pub(super) async fn find_object(&self, key: &str) -> Result<(), TierError> {
+        match requests::in_time(key, 0, self.store().get(key, 0..1)).await {
+            Err(TierError::Store { key, error: StoreError::Missing }) => {
+                Err(TierError::HistoryMissing { key })
             }
-            sleep(limits::TIER_RETRY).await;
+            found => found.map(drop),
         }
     }
 
     /// Checks that most nodes use this store. Otherwise, an upload would allow them to trim records
     /// that they cannot read afterwards. Later calls check that it is still the same store: a lost mount
     /// leaves an empty directory that accepts writes.
-    pub(super) async fn check_shared(&self, local: &ServingNode) -> Result<(), TierError> {
+    async fn check_shared(&self, local: &ServingNode) -> Result<(), TierError> {
         if let Some(key) = self.seen_marker.get() {
             return match requests::in_time(key, 0, self.store().size(key)).await {
                 Err(TierError::Store { key, error: StoreError::Missing }) => {
@@ -92,17 +113,18 @@ impl Bucket {
                 found => found.map(drop),
             };
         }
-        match self.find_markers(local).await {
-            // The first upload can be quicker than the markers.
-            Err(TierError::NotShared { .. }) => sleep(2 * limits::TIER_RETRY).await,
-            result => return result,
-        }
         self.find_markers(local).await
     }
 
     async fn find_markers(&self, local: &ServingNode) -> Result<(), TierError> {
         let prefix = nodes_prefix(local);
-        let markers = requests::keys(self.store(), &prefix, &|_| true).await?;
+        let own = format!("{prefix}{}", local.host.identity().node);
+        let mut markers = requests::keys(self.store(), &prefix, &|_| true).await?;
+        if !markers.contains(&own) || !self.has_written.load(Ordering::Relaxed) {
+            self.mark(&own).await?;
+            self.has_written.store(true, Ordering::Relaxed);
+            markers.push(own);
+        }
         let all: Vec<String> =
             local.metadata().state().nodes().map(|it| format!("{prefix}{}", it.id)).collect();
         let found = all.iter().filter(|key| markers.contains(key)).count();
@@ -135,9 +157,8 @@ impl Bucket {
     }
 
     pub(super) async fn delete(&self, keys: &[String]) -> Result<(), TierError> {
-        for keys in keys.chunks(DELETIONS_IN_PARALLEL) {
-            let deletions: Vec<_> = keys.iter().map(|key| self.delete_one(key)).collect();
-            try_join_all(deletions).await?;
+        for keys in keys.chunks(DELETION_OBJECTS) {
+            requests::in_time(&keys[0], 0, self.store().delete_all(keys)).await?;
         }
         Ok(())
     }

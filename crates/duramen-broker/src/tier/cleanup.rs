@@ -32,9 +32,7 @@ impl Job {
     pub(super) async fn clean_up(&self) -> Result<(), BrokerError> {
         let dropped = timeout(limits::RETENTION_TIMEOUT, Box::pin(self.drop_objects())).await;
         if let Some(retired) = self.due_deletion() {
-            let test = |key: &str| Name::parse(key).is_some_and(|name| retired.contains(&name));
-            let keys = requests::keys(self.bucket.store(), &self.owner().prefix(), &test).await?;
-            self.bucket.delete(&keys).await?;
+            self.delete_retired(retired).await?;
             commit(&self.handle.group, Change::Deleted(retired), self.term).await?;
         }
         if self.is_sweep_due() {
@@ -118,6 +116,26 @@ impl Job {
             .then_some(retired)
     }
 
+    /// Lists only the start of the folder. A page that sorts further back is found the next time.
+    async fn delete_retired(&self, retired: Retired) -> Result<(), TierError> {
+        // In a wrong store, there would seem to be nothing to delete.
+        if let Some(error) = self.bucket.health.error() {
+            return Err(error);
+        }
+        let is_retired = |key: &str| Name::parse(key).is_some_and(|name| retired.contains(&name));
+        let is_later = |key: &str| {
+            Name::parse(key)
+                .is_some_and(|it| it.generation == retired.generation && it.base > retired.start)
+        };
+        for generation in 0..=retired.generation {
+            let prefix = format!("{}{generation}-", self.owner().prefix());
+            let keys =
+                requests::keys_until(self.bucket.store(), &prefix, &is_retired, &is_later).await?;
+            self.bucket.delete(&keys).await?;
+        }
+        Ok(())
+    }
+
     /// The wait lets the uploads of earlier leaders arrive.
     fn is_sweep_due(&self) -> bool {
         notes(&self.handle)
@@ -128,15 +146,28 @@ impl Job {
     /// Deletes the objects that were never committed and never can be. Any applied list proves that.
     async fn sweep(&self) -> Result<(), TierError> {
         let list = self.handle.group.tier().unwrap_or_default();
+        let is_decided = |key: &str| Name::parse(key).is_some_and(|name| list.decides(&name));
+        let mut keys =
+            requests::keys(self.bucket.store(), &self.owner().prefix(), &is_decided).await?;
+        if !has_repeated_upload(&keys) {
+            return Ok(());
+        }
         let (items, mut errors) = requests::walk(self.bucket.store(), &list).await;
         if let Some(error) = errors.pop() {
             return Err(error);
         }
         let listed: BTreeSet<Name> = items.into_iter().map(|it| it.name).collect();
-        let test = |key: &str| {
-            Name::parse(key).is_some_and(|name| list.decides(&name) && !listed.contains(&name))
-        };
-        let keys = requests::keys(self.bucket.store(), &self.owner().prefix(), &test).await?;
+        keys.retain(|key| Name::parse(key).is_some_and(|name| !listed.contains(&name)));
         self.bucket.delete(&keys).await
     }
+}
+
+/// Whether two objects overlap, or two pages were written at one offset. An orphan always has such a
+/// successor, so the list's pages need not be read otherwise.
+fn has_repeated_upload(keys: &[String]) -> bool {
+    let mut names: Vec<Name> = keys.iter().filter_map(|key| Name::parse(key)).collect();
+    names.sort_by_key(|name| name.base);
+    let (objects, pages): (Vec<Name>, Vec<Name>) = names.iter().partition(|it| it.base < it.end);
+    !objects.is_sorted_by(|one, next| one.end <= next.base)
+        || !pages.is_sorted_by(|one, next| one.base < next.base)
 }

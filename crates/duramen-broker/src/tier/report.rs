@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use duramen_boxed::boxed;
+use duramen_env::panics::lock;
 use duramen_metadata::{TierConfig, Topic};
 use duramen_proto::v1;
 use duramen_types::TopicPartition;
@@ -39,6 +40,11 @@ impl Tier {
         topics.retain(|it| local.is_topic_visible(session, &it.name));
         let is_operator = local.guard.allows(session, Operation::Describe, Resource::Cluster);
         let mut report = v1::TierReport { has_store: self.bucket.is_some(), ..Default::default() };
+        if is_operator && let Some(bucket) = &self.bucket {
+            report.store_error = self.health.error().map(|it| it.to_string());
+            report.read_error = bucket.cold.failed_read().map(|it| it.error.to_string());
+            report.catalog = self.catalog_report(local);
+        }
         let deadline = Instant::now() + DISK_WAIT;
         for topic in &topics {
             let replicas = replicas(local, topic);
@@ -72,9 +78,15 @@ impl Tier {
             }
             self.growth_per_day.store(growth, Ordering::Relaxed);
             metrics::tier(stalled, self.disk_full_in_ms(local).filter(|_| count > 0));
+            let catalog = self.catalog_report(local).unwrap_or_default();
+            metrics::store::health(self.health.error().is_some(), &catalog);
             // Many replicas are measured less often, but before their gauges expire.
             sleep(Duration::from_millis(count.clamp(1_000, 20_000))).await;
         }
+    }
+
+    fn catalog_report(&self, local: &ServingNode) -> Option<v1::CatalogReport> {
+        Some(lock(&self.catalogs).as_ref()?.report(local.env.clock.now(), self.options()?.interval))
     }
 
     fn disk_full_in_ms(&self, local: &ServingNode) -> Option<u64> {

@@ -90,7 +90,10 @@ impl Job {
         let is_clean = notes(&self.handle).clean_term == Some(self.term);
         if !is_clean {
             // After a failure, this also tests the store before the log is read again.
-            self.bucket.check_shared(&self.local).await?;
+            self.bucket.confirm(&self.local).await?;
+            if let Some(newest) = self.list.items.last() {
+                self.bucket.find_object(&newest.key()).await?;
+            }
             let marker = format!("{}{}", topics_prefix(&self.local), self.id.topic);
             self.bucket.mark(&marker).await?;
         }
@@ -102,7 +105,7 @@ impl Job {
         if let Some((page, bytes)) = &page {
             self.store(page, vec![bytes.clone()]).await?;
         }
-        self.bucket.check_shared(&self.local).await?;
+        self.bucket.confirm(&self.local).await?;
         let change = Change::Append(Box::new(object), page.map(|(page, _)| Box::new(page)));
         commit(&self.handle.group, change, self.term).await?;
         let is_listed = self.handle.group.tier().is_some_and(|it| it.items.last() == Some(&object));

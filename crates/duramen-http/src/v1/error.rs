@@ -63,6 +63,11 @@ impl ApiError {
     pub(super) fn is_without_leader(&self) -> bool {
         [ErrorCode::NotLeader, ErrorCode::Unavailable].into_iter().any(|code| self.is(code))
     }
+
+    /// Whether the object store has failed. That error has no code of its own.
+    pub(super) fn is_of_tier(&self) -> bool {
+        self.body.text.starts_with(&BrokerError::Tier { reason: String::new() }.to_string())
+    }
 }
 
 const fn status(code: ErrorCode) -> u16 {

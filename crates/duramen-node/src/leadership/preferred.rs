@@ -15,6 +15,7 @@ use super::transfer::lead;
 use crate::limits;
 use crate::local_node::LocalNode;
 use crate::local_node::scan::Scan;
+use crate::services::Services;
 
 /// Decides when the leadership of one partition returns.
 #[derive(Debug)]
@@ -59,14 +60,14 @@ struct Returns {
 }
 
 /// Never returns.
-pub(crate) async fn run(local: &LocalNode) {
+pub(crate) async fn run(local: &LocalNode, services: &dyn Services) {
     // The end of a pause marks no replica as changed.
     let scan = Scan::within(limits::SCAN_ROUNDS_WATCHED);
     let mut returns = Returns { scan, ..Returns::default() };
     loop {
         tokio::time::sleep(limits::RETURN_INTERVAL).await;
         let mut moved = 0;
-        for due in returns.take_due(local).chunks(limits::TRANSFERS_IN_PARALLEL) {
+        for due in returns.take_due(local, services).chunks(limits::TRANSFERS_IN_PARALLEL) {
             let outcomes = join_all(due.iter().map(|(id, to)| lead(local, *id, *to))).await;
             moved += outcomes.iter().filter(|is_moved| **is_moved).count();
             // Each failure pauses a partition, and the next transfers would probably fail, too.
@@ -82,7 +83,11 @@ pub(crate) async fn run(local: &LocalNode) {
 
 impl Returns {
     /// Returns the transfers to attempt now. Wakes no hibernating partition.
-    fn take_due(&mut self, local: &LocalNode) -> Vec<(TopicPartition, NodeId)> {
+    fn take_due(
+        &mut self,
+        local: &LocalNode,
+        services: &dyn Services,
+    ) -> Vec<(TopicPartition, NodeId)> {
         let now = Instant::now();
         let since = |node| (node, self.fit_since.get(&node).copied().unwrap_or(now));
         self.fit_since = fit_nodes(local).into_iter().map(since).collect();
@@ -106,6 +111,10 @@ impl Returns {
             let fit_since = self.fit_since.get(&preferred.node).copied();
             let fit_since =
                 fit_since.filter(|_| can_take_over(&handle.group, partition, preferred));
+            let topic = state.topic_by_id(id.topic);
+            let fit_since = fit_since.filter(|_| {
+                topic.is_some_and(|it| services.may_return_leadership(it, preferred.node))
+            });
             self.displaced.extend(fit_since.filter(|_| !is_paused).map(|_| id));
             let is_due = timer.observe(preferred.id, fit_since, now);
             if is_due && !is_paused && due.len() < limits::RETURNS_PER_INTERVAL {

@@ -1,11 +1,17 @@
-//! Transfers the leadership of one partition, on this node or by a call to its leader.
+//! Transfers the leadership of partitions, on this node or by a call to their leader.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use duramen_net::Channel;
 use duramen_proto::internal as pb;
 use duramen_proto::internal::peer_service_client::PeerServiceClient;
+use duramen_raft::RaftGroup;
 use duramen_types::{NodeId, PartitionId, TopicId, TopicPartition};
+use futures::future::join_all;
 
+use super::successors::{caught_up_followers, fit_nodes};
 use crate::limits;
 use crate::local_node::LocalNode;
 
@@ -22,6 +28,29 @@ pub async fn lead(local: &LocalNode, id: TopicPartition, to: NodeId) -> bool {
         tracing::info!(partition = %id, %to, %error, "could not transfer the leadership");
     }
     transferred.is_ok()
+}
+
+/// Transfers the leadership of each group that has a fit successor on one of the nodes. Returns how
+/// many have moved.
+pub async fn hand_over(
+    local: &LocalNode,
+    groups: &[Arc<RaftGroup>],
+    nodes: &BTreeSet<NodeId>,
+) -> usize {
+    let nodes = &fit_nodes(local) & nodes;
+    let mut moved = 0;
+    for groups in groups.chunks(limits::TRANSFERS_IN_PARALLEL) {
+        let mut transfers = Vec::new();
+        for group in groups {
+            // Replica ids are random, so this spreads the leaders over the nodes.
+            let successor = caught_up_followers(group)
+                .into_keys()
+                .find(|id| group.node_of(*id).is_some_and(|node| nodes.contains(&node)));
+            transfers.extend(successor.map(|to| group.transfer_leader(to)));
+        }
+        moved += join_all(transfers).await.iter().filter(|it| it.is_ok()).count();
+    }
+    moved
 }
 
 /// Asks the leader of a partition to transfer the leadership. Returns whether that succeeded.

@@ -718,8 +718,8 @@ pub struct DescribeNodeResponse {
     #[prost(message, optional, tag = "16")]
     pub tier: ::core::option::Option<TierReport>,
 }
-/// What one node knows about tiered topics. Sizes and `disk_full_in_ms` need the permission to
-/// describe the cluster.
+/// What one node knows about tiered topics. Sizes, `disk_full_in_ms`, `store_error`, `read_error` and
+/// `catalog` need the permission to describe the cluster.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TierReport {
     /// Whether the node was started with `--tier`.
@@ -731,6 +731,31 @@ pub struct TierReport {
     /// The partitions that the node leads.
     #[prost(message, repeated, tag = "3")]
     pub partitions: ::prost::alloc::vec::Vec<PartitionTier>,
+    /// Why the node's store is wrong, empty or unreadable.
+    #[prost(string, optional, tag = "4")]
+    pub store_error: ::core::option::Option<::prost::alloc::string::String>,
+    /// Why a recent read from the store failed.
+    #[prost(string, optional, tag = "5")]
+    pub read_error: ::core::option::Option<::prost::alloc::string::String>,
+    /// Only from the node that writes the catalogs.
+    #[prost(message, optional, tag = "6")]
+    pub catalog: ::core::option::Option<CatalogReport>,
+}
+/// The state of the catalogs in the tier.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CatalogReport {
+    /// The age of the newest catalog, if it is known.
+    #[prost(uint64, optional, tag = "1")]
+    pub age_ms: ::core::option::Option<u64>,
+    /// Whether the next catalog is long overdue.
+    #[prost(bool, tag = "2")]
+    pub overdue: bool,
+    /// Why the last attempt failed.
+    #[prost(string, optional, tag = "3")]
+    pub last_error: ::core::option::Option<::prost::alloc::string::String>,
+    /// The partitions whose current state the newest catalog lacks.
+    #[prost(uint32, tag = "4")]
+    pub stale_partitions: u32,
 }
 /// Where the records of a tiered partition are.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

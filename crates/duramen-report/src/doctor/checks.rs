@@ -111,6 +111,34 @@ pub(super) const TIER_MISSING: Check = Check {
     advice: "restart them with the same --tier URL as the other nodes",
 };
 
+pub(super) const TIER_STORE: Check = Check {
+    severity: Severity::Critical,
+    name: "tier-store",
+    problem: "nodes have a wrong, empty or unreadable object store",
+    advice: "check the store, and these nodes' --tier and credentials",
+};
+
+pub(super) const TIER_READS: Check = Check {
+    severity: Severity::Warning,
+    name: "tier-reads",
+    problem: "reads of old records from the object store have failed",
+    advice: "check the store; duramen verify TIER_URL names missing and damaged objects",
+};
+
+pub(super) const CATALOG_BEHIND: Check = Check {
+    severity: Severity::Warning,
+    name: "catalog-behind",
+    problem: "catalogs fail or are overdue, so a restore from the tier would lack recent changes",
+    advice: "check the store and the node's log",
+};
+
+pub(super) const CATALOG_STALE: Check = Check {
+    severity: Severity::Warning,
+    name: "catalog-stale",
+    problem: "the newest catalog lacks the current state of some partitions",
+    advice: "duramen verify TIER_URL names them; check their leaders and open transactions",
+};
+
 pub(super) const TIER_STALLED: Check = Check {
     severity: Severity::Warning,
     name: "tier-stalled",

@@ -1,7 +1,7 @@
 //! Tests the findings for constructed answers.
 
 use super::*;
-use crate::tier::PartitionTierJson;
+use crate::tier::{CatalogReport, PartitionTierJson};
 
 /// Returns four healthy nodes. The first three have the replicas and the votes, and node 1 leads.
 fn healthy(partitions: u32) -> Vec<SurveyedNode> {
@@ -206,11 +206,24 @@ fn dead_letter_settings_without_a_working_owner_are_listed_once() {
 fn each_problem_of_a_tier_has_one_finding() {
     let tiered = |has_store, paused, stalled| {
         let partitions = vec![PartitionTierJson { paused, stalled, ..Default::default() }];
-        let tier = TierReport { has_store, disk_full_in_ms: Some(1), partitions };
+        let tier =
+            TierReport { has_store, disk_full_in_ms: Some(1), partitions, ..Default::default() };
         reported(|it| it.tier = Some(tier))
     };
     assert_eq!(tiered(true, false, false), "");
     assert_eq!(tiered(false, false, false), "tier-missing");
     assert_eq!(tiered(true, true, false), "tier-paused");
     assert_eq!(tiered(true, true, true), "tier-stalled");
+}
+
+#[test]
+fn failing_old_and_stale_catalogs_are_found() {
+    let found = |last_error, overdue, stale_partitions| {
+        let catalog = Some(CatalogReport { age_ms: None, overdue, last_error, stale_partitions });
+        reported(|it| it.tier = Some(TierReport { has_store: true, catalog, ..Default::default() }))
+    };
+    assert_eq!(found(None, false, 0), "");
+    assert_eq!(found(Some("denied".into()), false, 0), "catalog-behind");
+    assert_eq!(found(None, true, 0), "catalog-behind");
+    assert_eq!(found(None, false, 2), "catalog-stale");
 }

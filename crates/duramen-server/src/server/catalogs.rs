@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_broker::{Broker, TierOptions};
+use duramen_broker::{Broker, CatalogStatus, TierOptions};
 use duramen_copy::CatalogState;
 use duramen_env::{Env, TaskHandle};
 use duramen_types::ClusterId;
@@ -16,9 +16,6 @@ use crate::limits;
 
 /// The time of the newest catalog, or 0 if it is unknown. Only the writing node reports it.
 const NEWEST: &str = "duramen_tier_catalog_timestamp_seconds";
-
-/// Partitions whose newest records the newest catalog lacks. Only the writing node reports it.
-const STALE: &str = "duramen_tier_catalog_stale_partitions";
 
 /// Number of failed attempts to write a catalog.
 const FAILURES: &str = "duramen_tier_catalog_failures_total";
@@ -40,15 +37,13 @@ pub(super) fn start(env: &Env, broker: &Arc<Broker>, address: &str) -> Option<Ta
 impl Writer {
     async fn run(self, broker: Arc<Broker>) {
         metrics::counter!(FAILURES).absolute(0);
-        let newest = watch::Sender::new((Duration::ZERO, 0));
+        let newest = watch::Sender::new(Duration::ZERO);
         loop {
             sleep(limits::CATALOG_CHECK_INTERVAL).await;
             let Some(cluster) = broker.backup().cluster_to_catalog() else { continue };
             let leading = async {
                 while broker.backup().cluster_to_catalog().is_some() {
-                    let (time, stale) = *newest.borrow();
-                    metrics::gauge!(NEWEST).set(time);
-                    metrics::gauge!(STALE).set(stale);
+                    metrics::gauge!(NEWEST).set(*newest.borrow());
                     sleep(limits::CATALOG_CHECK_INTERVAL).await;
                 }
             };
@@ -58,6 +53,7 @@ impl Writer {
                 () = leading => {}
                 () = self.write_regularly(&broker, cluster, &newest) => {}
             }
+            broker.tier().set_catalog_status(None);
         }
     }
 
@@ -66,26 +62,33 @@ impl Writer {
         &self,
         broker: &Broker,
         cluster: ClusterId,
-        newest: &watch::Sender<(Duration, u32)>,
+        newest: &watch::Sender<Duration>,
     ) {
         let (interval, mut retry) = (self.tier.interval, limits::CATALOG_RETRY);
+        let mut status = CatalogStatus::new(self.env.clock.now());
+        broker.tier().set_catalog_status(Some(status.clone()));
         loop {
             let pause = match self.check_and_write(broker, cluster).await {
                 Ok(CatalogState { time, stale_partitions }) => {
                     let millis = u64::try_from(time.as_millis()).unwrap_or(0);
-                    newest.send_replace((Duration::from_millis(millis), stale_partitions));
+                    newest.send_replace(Duration::from_millis(millis));
                     retry = limits::CATALOG_RETRY;
+                    status.newest = Some(time);
+                    status.stale_partitions = stale_partitions;
+                    status.last_error = None;
                     let age = self.env.clock.now().millis_since(time);
                     interval.saturating_sub(Duration::from_millis(age))
                 }
                 Err(error) => {
                     metrics::counter!(FAILURES).increment(1);
                     tracing::warn!(%error, "could not write a catalog to the tier");
+                    status.last_error = Some(error);
                     let pause = retry.min(interval);
                     retry = pause.saturating_mul(2);
                     pause
                 }
             };
+            broker.tier().set_catalog_status(Some(status.clone()));
             sleep(pause.max(limits::CATALOG_CHECK_INTERVAL)).await;
         }
     }

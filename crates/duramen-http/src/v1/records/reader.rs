@@ -56,6 +56,8 @@ pub(super) struct Cursor {
     /// The time of the last examined record. It stands for that of the next match.
     time: i64,
     buffer: VecDeque<Match>,
+    /// Since when the next record cannot be read from the tier.
+    unreadable_since: Option<Instant>,
 }
 
 struct Match {
@@ -141,7 +143,14 @@ struct Progress {
 
 impl Cursor {
     pub(super) const fn new(partition: u32, next: u64, end: u64) -> Self {
-        Self { partition, next, end, time: i64::MIN, buffer: VecDeque::new() }
+        Self {
+            partition,
+            next,
+            end,
+            time: i64::MIN,
+            buffer: VecDeque::new(),
+            unreadable_since: None,
+        }
     }
 
     fn position(&self) -> u64 {
@@ -314,6 +323,13 @@ impl Reader {
                     return Err(ApiError::new(ErrorCode::Unavailable, text));
                 }
             };
+            // A tail retries for a while, but unreadable records must not look like an idle topic.
+            if matches!(error, BrokerError::Tier { .. })
+                && cursor.unreadable_since.get_or_insert_with(Instant::now).elapsed()
+                    >= limits::LEADER_WAIT
+            {
+                return Err(error.into());
+            }
             match error {
                 BrokerError::OffsetOutOfRange { log_start_offset: first, .. }
                     if first.get() > cursor.next =>
