@@ -41,6 +41,35 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Node {{ $labels.instance }} has read a damaged object from its store. Run duramen verify on the tier.
+      - alert: DuramenTierStoreFailing
+        expr: duramen_tier_store_failing > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: The object store of {{ $labels.instance }} is wrong, empty or unreadable. Run duramen doctor.
+      - alert: DuramenTierReadsFailing
+        expr: increase(duramen_tier_read_failures_total[10m]) > 2
+        labels: {severity: warning}
+        annotations:
+          summary: Node {{ $labels.instance }} cannot read old records from its object store. Run duramen doctor.
+      - alert: DuramenCatalogsFailing
+        expr: duramen_tier_catalog_failing > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Node {{ $labels.instance }} cannot write catalogs to the tier. Run duramen doctor.
+      - alert: DuramenCatalogOld
+        expr: duramen_tier_catalog_overdue > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The newest catalog is older than two intervals, and a restore from the tier would lack all later changes.
+      - alert: DuramenCatalogStale
+        expr: duramen_tier_catalog_stale_partitions > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The newest catalog lacks the current state of some partitions. Run duramen doctor.
       - alert: DuramenReplicasOut
         expr: duramen_replicas_out > 0
         for: 5m

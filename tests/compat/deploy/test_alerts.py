@@ -10,6 +10,10 @@ from shell import DEPLOY, run
     [
         ("DuramenPartitionsUnderReplicated", "partitions_under_replicated", 0, 10),
         ("DuramenTierStalled", "tier_partitions_stalled", 0, 5),
+        ("DuramenTierStoreFailing", "tier_store_failing", 0, 2),
+        ("DuramenCatalogsFailing", "tier_catalog_failing", 0, 15),
+        ("DuramenCatalogOld", "tier_catalog_overdue", 0, 5),
+        ("DuramenCatalogStale", "tier_catalog_stale_partitions", 0, 15),
         ("DuramenPeersDown", "peers_down", 0, 5),
         ("DuramenManyConnections", "connections", 80, 5),
         ("DuramenMemoryAlmostFull", "memory_bytes", 90, 5),
@@ -34,6 +38,13 @@ def test_one_damaged_object_fires_an_alert(tmp_path):
     expected = {2: [], 4: [{"labels": "{}", "value": 1}]}
     firing = 'count(ALERTS{alertstate="firing",alertname="DuramenTierDamaged"})'
     check(tmp_path, series, [{"expr": firing, "eval_time": f"{at}m", "exp_samples": samples} for at, samples in expected.items()])
+
+
+def test_repeated_failures_of_reads_fire_an_alert(tmp_path):
+    series = [{"series": "duramen_tier_read_failures_total", "values": "0 0 1 1 9"}]
+    expected = {3: [], 4: [{"labels": "{}", "value": 1}]}
+    firing = 'count(ALERTS{alertstate="firing",alertname="DuramenTierReadsFailing"})'
+    check(tmp_path, series, [{"expr": firing, "eval_time": f"{at}m", "exp_samples": it} for at, it in expected.items()])
 
 
 def check(tmp_path, series, checks):
