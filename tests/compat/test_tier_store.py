@@ -199,6 +199,23 @@ def test_failing_catalogs_are_reported(node, store):
     wait_for(node.has_findings)
 
 
+def test_lost_object_stops_only_its_partition_and_denied_writes_fail_the_check(node, store):
+    node.start_on("tier")
+    node.write_cold(["old"])
+    node("produce history", "lost\n")
+    wait_for(lambda: node.tier().get("tier_end_offset") == 2)
+    node.stop([1])
+    del store.objects[store.keys(OBJECT)[-1]]
+    node.start_on("tier")
+    node(f"topic create fresh {TIERED}")
+    for topic in ["history", "fresh"]:
+        node(f"produce {topic}", "new\n")
+    wait_for(lambda: node.tier("fresh").get("tier_end_offset") == 1)
+    assert "lacks the uploaded object" in wait_for(lambda: node.tier().get("last_error"))
+    store.refuse = lambda it: (403, "AccessDenied") if it.operation == "put" else None
+    wait_for(lambda: node.metric("tier_store_failing") == 1)
+
+
 def test_cluster_that_restarts_on_a_wrong_prefix_writes_nothing_there(tmp_path, store):
     with Nodes(tmp_path, 3, store) as nodes:
         nodes.start_on("tier")

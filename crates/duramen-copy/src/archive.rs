@@ -273,8 +273,13 @@ impl Archive {
 
     /// Writes a file atomically and durably.
     pub(crate) async fn write(&self, path: &str, bytes: Bytes) -> Result<(), CliError> {
-        let written = self.store.put(&self.name(path), vec![bytes]).await;
-        written.map_err(|error| self.failed("write", path, &error))
+        let mut retries = if self.tier.is_some() { limits::CATALOG_WRITE_RETRIES } else { 0 };
+        loop {
+            match self.store.put(&self.name(path), vec![bytes.clone()]).await {
+                Err(StoreError::TimedOut | StoreError::Other(_)) if retries > 0 => retries -= 1,
+                written => return written.map_err(|error| self.failed("write", path, &error)),
+            }
+        }
     }
 
     pub(crate) fn damaged(&self, path: &str, problem: &str) -> CliError {

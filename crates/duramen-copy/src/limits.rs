@@ -49,6 +49,9 @@ pub(crate) const BACKUP_TRANSACTION_WAIT: Duration = Duration::from_secs(75);
 /// The wait with `--last-stable`. The transactions of pipelines end within nine seconds.
 pub(crate) const BACKUP_LAST_STABLE_WAIT: Duration = Duration::from_secs(10);
 
+/// A node's store gives up after seconds of throttling, and one file would fail a whole catalog.
+pub(crate) const CATALOG_WRITE_RETRIES: u32 = 10;
+
 /// A file of batches ends after this size. Each job holds one file in memory.
 pub(crate) const CHUNK_BYTES: usize = 8 << 20;
 

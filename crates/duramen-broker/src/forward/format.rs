@@ -120,8 +120,9 @@ pub(crate) enum Answer {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct StoreState {
     pub(crate) check: StoreCheck,
-    /// The last append time and the key of the newest object of the node's replicas.
-    pub(crate) newest_object: Option<(Timestamp, String)>,
+    /// The last append time of the newest object of the node's replicas. The keys are those of
+    /// that object and of its partition's oldest.
+    pub(crate) newest_object: Option<(Timestamp, [String; 2])>,
     /// Whether the node has looked for that object since its replicas caught up.
     pub(crate) has_looked: bool,
 }
@@ -350,7 +351,7 @@ mod tests {
     fn states_of_stores_have_fixed_bytes() {
         check::<PeerCall>(&[10], "Store");
         check::<Answer>(&[13, 0, 0, 0], "Pending");
-        check::<Answer>(&[13, 1, 2, 0, 1, 4, 1, b'k', 1], "Passed(2s)");
+        check::<Answer>(&[13, 1, 2, 0, 1, 4, 1, b'k', 0, 1], "Passed(2s)");
         check::<Answer>(&[13, 2, 0, 1], "Failed");
         check::<Failure>(&[16, 1, b'x'], "Tier");
         assert_eq!(encode(&Failure::Tier("x".into()).at_level(FeatureLevel::THIRTEEN))[..], [0, 0]);

@@ -20,8 +20,11 @@ pub const TIER_PEER_INTERVAL: Duration = Duration::from_secs(3);
 /// How long a node waits for such an answer, which comes from memory.
 pub const TIER_PEER_WAIT: Duration = Duration::from_secs(2);
 
-/// How long the first check waits for the replicas of all nodes, which know the newest object.
+/// How long the first check waits for nodes that are down, which may know an object.
 pub const TIER_START_WAIT: Duration = Duration::from_secs(10);
+
+/// How long it waits for running nodes to open their replicas, unless an object is known.
+pub const TIER_REPLICAS_WAIT: Duration = Duration::from_secs(600);
 
 /// How long a new store may lack the markers of the other nodes before that is a failure.
 pub const TIER_MARKER_WAIT: Duration = Duration::from_secs(3);

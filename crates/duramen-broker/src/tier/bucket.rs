@@ -30,7 +30,7 @@ pub(super) struct Bucket {
     memory: Semaphore,
     /// When the rate allows the next upload.
     next_upload: Mutex<Option<Instant>>,
-    /// Whether this process has written the node's marker, which shows that it may write.
+    /// Whether the node has written its marker since it started, and since the last doubt.
     has_written: AtomicBool,
     /// One of the markers that have shown that most nodes use this store.
     seen_marker: OnceLock<String>,
@@ -72,17 +72,30 @@ impl Bucket {
         requests::write(self.store(), key, vec![Bytes::from_static(b"duramen\n")]).await
     }
 
-    /// Checks that the store has the cluster's newest object and the markers of most nodes. A store
-    /// without that object gets no marker.
+    /// Checks that the store has one of two uploaded objects, and the markers of most nodes. A store
+    /// without them gets no marker. In doubt, it also checks that the store accepts writes.
     pub(super) async fn check(
         &self,
         local: &ServingNode,
-        newest_object: Option<&str>,
+        objects: Option<&[String; 2]>,
+        is_in_doubt: bool,
     ) -> Result<(), TierError> {
-        if let Some(key) = newest_object {
-            self.find_object(key).await?;
+        if is_in_doubt {
+            self.has_written.store(false, Ordering::Relaxed);
         }
-        self.check_shared(local).await
+        if let Some([newest, oldest]) = objects {
+            match self.require_object(newest).await {
+                // One lost object must not stop the uploads of all partitions.
+                Err(TierError::HistoryMissing { .. }) => self.require_object(oldest).await?,
+                found => found?,
+            }
+        }
+        self.check_shared(local).await?;
+        if !self.has_written.load(Ordering::Relaxed) {
+            self.mark(&format!("{}{}", nodes_prefix(local), local.host.identity().node)).await?;
+            self.has_written.store(true, Ordering::Relaxed);
+        }
+        Ok(())
     }
 
     /// Fails unless the last check has passed, and the store is still the same.
@@ -92,7 +105,7 @@ impl Bucket {
     }
 
     /// Reads a byte, because a store may show the size of an object that it cannot decrypt.
-    pub(super) async fn find_object(&self, key: &str) -> Result<(), TierError> {
+    pub(super) async fn require_object(&self, key: &str) -> Result<(), TierError> {
         match requests::in_time(key, 0, self.store().get(key, 0..1)).await {
             Err(TierError::Store { key, error: StoreError::Missing }) => {
                 Err(TierError::HistoryMissing { key })
@@ -120,7 +133,7 @@ impl Bucket {
         let prefix = nodes_prefix(local);
         let own = format!("{prefix}{}", local.host.identity().node);
         let mut markers = requests::keys(self.store(), &prefix, &|_| true).await?;
-        if !markers.contains(&own) || !self.has_written.load(Ordering::Relaxed) {
+        if !markers.contains(&own) {
             self.mark(&own).await?;
             self.has_written.store(true, Ordering::Relaxed);
             markers.push(own);

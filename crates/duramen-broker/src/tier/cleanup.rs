@@ -119,8 +119,8 @@ impl Job {
     /// Lists only the start of the folder. A page that sorts further back is found the next time.
     async fn delete_retired(&self, retired: Retired) -> Result<(), TierError> {
         // In a wrong store, there would seem to be nothing to delete.
-        if let Some(error) = self.bucket.health.error() {
-            return Err(error);
+        if self.config.is_some() {
+            self.bucket.health.checked().await?;
         }
         let is_retired = |key: &str| Name::parse(key).is_some_and(|name| retired.contains(&name));
         let is_later = |key: &str| {

@@ -27,8 +27,9 @@ pub(super) enum Verdict {
 #[derive(Debug, Default)]
 pub(super) struct Health {
     pub(super) verdict: watch::Sender<Verdict>,
-    /// The last append time and the key of the newest object of this node's replicas.
-    pub(super) newest_object: Mutex<Option<(Timestamp, String)>>,
+    /// The last append time of the newest object of this node's replicas. The keys are those of
+    /// that object and of its partition's oldest.
+    pub(super) newest_object: Mutex<Option<(Timestamp, [String; 2])>>,
     /// Whether the node has looked for that object since its replicas caught up.
     pub(super) has_looked: AtomicBool,
     /// The other nodes that were asked, and have not passed their check.

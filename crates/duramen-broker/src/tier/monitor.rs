@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
 use duramen_env::panics::lock;
+use duramen_env::store::StoreError;
 use duramen_metadata::TierConfig;
 use duramen_node::{Scan, Scanned, hand_over};
 use duramen_raft::GroupId;
@@ -38,11 +39,10 @@ pub(super) async fn run(health: &Health, bucket: Option<&Bucket>, local: &Servin
         }
         let monitor =
             monitor.get_or_insert_with(|| Monitor::new(health, bucket, local, node_started));
-        let is_starting = started.elapsed() < limits::TIER_START_WAIT;
-        if !is_starting || local.awaited().is_none() {
-            monitor.find_newest_object();
-            monitor.step(is_starting).await;
-        }
+        let is_ready = local.awaited().is_none() || started.elapsed() >= limits::TIER_REPLICAS_WAIT;
+        monitor.find_newest_object();
+        health.has_looked.fetch_or(is_ready, Ordering::Release);
+        monitor.step(started.elapsed() < limits::TIER_START_WAIT).await;
     }
 }
 
@@ -101,14 +101,17 @@ impl<'a> Monitor<'a> {
             replicas.extend(all.all());
         }
         replicas.extend(self.newest_partition.and_then(|id| Some((id, all.get(id)?))));
-        let newest = replicas
-            .into_iter()
-            .filter_map(|(id, replica)| Some((id, *replica.group.tier()?.items.last()?)))
-            .filter(|(id, object)| self.is_tiered(*id) && !self.may_have_expired(*id, object))
-            .max_by_key(|(_, object)| object.span.last_append);
-        self.newest_partition = newest.map(|(id, _)| id);
-        *lock(&self.health.newest_object) = newest.map(|(_, it)| (it.span.last_append, it.key()));
-        self.health.has_looked.store(true, Ordering::Release);
+        let objects = replicas.into_iter().filter_map(|(id, replica)| {
+            let list = replica.group.tier().filter(|_| self.is_tiered(id))?;
+            let newest = *list.items.last()?;
+            let exists =
+                replica.group.serving_term().is_some() || !self.may_have_expired(id, &newest);
+            exists.then_some((id, newest, list.oldest?))
+        });
+        let found = objects.max_by_key(|(_, newest, _)| newest.span.last_append);
+        self.newest_partition = found.map(|(id, ..)| id);
+        *lock(&self.health.newest_object) = found
+            .map(|(_, newest, oldest)| (newest.span.last_append, [newest.key(), oldest.key()]));
     }
 
     async fn step(&mut self, is_starting: bool) {
@@ -122,14 +125,16 @@ impl<'a> Monitor<'a> {
         let peers = self.ask_peers().await;
         let states = || peers.values().chain([&own]);
         let newest = states().filter_map(|it| it.newest_object.as_ref()).max();
-        if is_starting && newest.is_none() && self.awaits_peer(&peers) {
+        let may_learn_more =
+            states().any(|it| !it.has_looked) || (is_starting && self.awaits_peer(&peers));
+        if newest.is_none() && may_learn_more {
             return;
         }
         let is_any_failing = states().any(|it| it.check == StoreCheck::Failed);
         // A later object was uploaded to the store that the nodes have checked.
         let knows_old_object = newest.is_some_and(|(time, _)| *time < self.node_started);
         if is_any_failing || self.is_check_due(knows_old_object) {
-            self.check(newest.map(|(_, key)| key.as_str())).await;
+            self.check(newest.map(|(_, keys)| keys)).await;
         }
         if let Some((since, count)) = self.failures
             && count >= limits::TIER_HAND_OVER_FAILURES
@@ -146,11 +151,10 @@ impl<'a> Monitor<'a> {
         }
     }
 
-    /// Whether another node may still name an object.
+    /// Whether another node has not answered.
     fn awaits_peer(&self, peers: &BTreeMap<NodeId, StoreState>) -> bool {
         let nodes = self.local.metadata().state().nodes().count();
-        let answers = peers.values().filter(|it| it.has_looked).count();
-        self.local.metadata().level() >= FeatureLevel::FOURTEEN && answers + 1 < nodes
+        self.local.metadata().level() >= FeatureLevel::FOURTEEN && peers.len() + 1 < nodes
     }
 
     async fn ask_peers(&self) -> BTreeMap<NodeId, StoreState> {
@@ -180,12 +184,12 @@ impl<'a> Monitor<'a> {
             || failed_read.is_some_and(|read| read.at >= checked_at)
     }
 
-    async fn check(&mut self, newest_object: Option<&str>) {
+    async fn check(&mut self, objects: Option<&[String; 2]>) {
         let started = Instant::now();
-        self.last_check = Some((started, newest_object.is_some()));
-        self.health.is_in_doubt.store(false, Ordering::Relaxed);
+        self.last_check = Some((started, objects.is_some()));
+        let is_in_doubt = self.health.is_in_doubt.swap(false, Ordering::Relaxed);
         let result = match self.bucket {
-            Some(bucket) => bucket.check(self.local, newest_object).await,
+            Some(bucket) => bucket.check(self.local, objects, is_in_doubt).await,
             None => Err(TierError::NoStore),
         };
         let was_failing = self.health.error().is_some();
@@ -201,6 +205,15 @@ impl<'a> Monitor<'a> {
         *count = count.saturating_add(1);
         if matches!(error, TierError::NotShared { .. })
             && since.elapsed() < limits::TIER_MARKER_WAIT
+        {
+            return;
+        }
+        // A single failed request must not discard the uploads in flight.
+        if *count == 1
+            && matches!(
+                error,
+                TierError::Store { error: StoreError::TimedOut | StoreError::Other(_), .. }
+            )
         {
             return;
         }

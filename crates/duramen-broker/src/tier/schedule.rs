@@ -94,7 +94,7 @@ async fn execute(job: Job, lane: Lane) -> Result<bool, BrokerError> {
         Lane::Cleanup => Box::pin(job.clean_up()).await.map(|()| false),
     };
     notes(&job.handle).errors[lane as usize] = outcome.as_ref().err().map(BrokerError::describe);
-    if matches!(outcome, Err(BrokerError::Tier { .. })) {
+    if matches!((lane, &outcome), (Lane::Upload, Err(BrokerError::Tier { .. }))) {
         job.bucket.health.doubt();
     }
     drop(job);

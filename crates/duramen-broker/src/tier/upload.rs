@@ -91,8 +91,9 @@ impl Job {
         if !is_clean {
             // After a failure, this also tests the store before the log is read again.
             self.bucket.confirm(&self.local).await?;
-            if let Some(newest) = self.list.items.last() {
-                self.bucket.find_object(&newest.key()).await?;
+            // An adopted object belongs to another cluster, which may have deleted it.
+            if let Some(newest) = self.list.items.last().filter(|it| !it.is_adopted) {
+                self.bucket.require_object(&newest.key()).await?;
             }
             let marker = format!("{}{}", topics_prefix(&self.local), self.id.topic);
             self.bucket.mark(&marker).await?;
