@@ -274,8 +274,9 @@ def test_groups_and_queues_continue_at_the_first_object_that_exists(tier):
 
 def test_catalog_keeps_and_names_the_partitions_of_a_dead_node(tier):
     def wait_for_stale(count):
-        line = f"duramen_tier_catalog_stale_partitions {count}\n"
-        wait_for(lambda: any(line in servers.page(it, "/metrics", tls=False)[1] for it in servers.ids))
+        series = re.compile(r"(?m)^duramen_tier_catalog_stale_partitions (\d+)")
+        wait_for(lambda: sum(int(it) for node in servers.ids for it in series.findall(servers.page(node, "/metrics", tls=False)[1])) == count)
+        assert ("catalog-stale" in servers.page(1, "/v1/problems", tls=False)[1]) == (count > 0)
 
     servers = tier.stack.enter_context(Servers(tier.home, 3, tier.options()))
     servers.start(servers.ids, mode="off")
