@@ -3,6 +3,7 @@
 import json
 
 import pytest
+from capped import capped
 from google.api_core.exceptions import AlreadyExists, InvalidArgument, NotFound
 from google.pubsub_v1 import SchemaServiceClient
 from google.pubsub_v1.services.schema_service.transports import SchemaServiceGrpcTransport
@@ -77,3 +78,12 @@ def test_topic_selects_revisions_and_outlives_its_schema(api, schemas, name):
     pytest.raises(NotFound, api.publish, b"\2x\0", ordering_key="")
     api.publisher.update_topic(topic={"name": api.topic}, update_mask={"paths": ["schema_settings"]})
     api.publish(b"anything")
+
+
+def test_message_is_charged_for_the_width_of_its_oneofs(cluster, schemas):
+    cases = "".join(f"bool f{it} = {it};" for it in range(2, 10_000))
+    schema = {**PROTO, "definition": f'syntax = "proto3"; message R {{ repeated R r = 1; oneof o {{ {cases} }} }}'}
+    message = json.dumps({"r": [{"f2": True}] * 60_000}).encode()
+    with capped(cluster.nodes[1]["pid"], lambda: schemas.validate_schema(parent=PROJECT, schema=PROTO)):
+        with pytest.raises(InvalidArgument, match="too many steps"):
+            schemas.validate_message({"parent": PROJECT, "schema": schema, "message": message, "encoding": "JSON"})

@@ -1,6 +1,6 @@
 //! The schema registry. Its state is the compacted topic `__duramen_schemas` with one partition.
 //!
-//! - The partition's leader decides all changes, one at a time. Its batch is appended only directly
+//! - The partition's leader decides all changes. Its batch is appended only directly
 //!   after the records that it has read, so two decisions never use the same id or version.
 //! - Every node has a copy of the state, and brings it up to the leader's high watermark before it
 //!   answers. So a read sees all changes that were acknowledged before it began.
@@ -9,6 +9,7 @@ mod copy;
 mod leader;
 pub(crate) mod permissions;
 mod reader;
+mod slots;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,19 +20,19 @@ use duramen_metadata::{
 };
 use duramen_node::{find_fresh, wait_formed};
 use duramen_schema::{
-    Change, Outcome, Registered, Registry, RegistryError, Schema, SchemaId, Shown, ValueDecoder,
-    Version,
+    Budget, Change, Outcome, Registered, Registry, RegistryError, Schema, SchemaId, Shown,
+    ValueDecoder, Version,
 };
 use duramen_types::{FeatureLevel, PartitionId, TopicId, TopicPartition};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use self::copy::RegistryCopy;
+use self::slots::{SharedSlots, Slot};
 use crate::access::authorize::{Caller, Operation};
 use crate::access::gate::Gate;
 use crate::access::serving_node::ServingNode;
 use crate::access::session::Session;
-use crate::compute::{ComputeSlots, Slot};
 use crate::error::{BrokerError, refused};
 use crate::forward::format::{Answer, LeaderCall};
 use crate::forward::send::route;
@@ -58,11 +59,11 @@ pub struct Schemas {
     gate: Arc<Gate>,
     log: Arc<Log>,
     copy: Mutex<RegistryCopy>,
-    /// Held from the read of the state until the change is committed.
+    /// Held from the first attempt to append a change until it is committed.
     turn: Mutex<()>,
-    /// Changes have their own slot, so that checks cannot delay them.
-    plans: ComputeSlots,
-    checks: ComputeSlots,
+    /// Changes have their own slots, so that checks cannot delay them.
+    plans: SharedSlots,
+    checks: SharedSlots,
 }
 
 impl Schemas {
@@ -71,8 +72,8 @@ impl Schemas {
         Self {
             copy: Mutex::default(),
             turn: Mutex::default(),
-            plans: ComputeSlots::new(tasks.clone(), 1),
-            checks: ComputeSlots::new(tasks.clone(), limits::SCHEMA_CHECKS_IN_PARALLEL),
+            plans: SharedSlots::new(tasks.clone(), 1),
+            checks: SharedSlots::new(tasks.clone(), limits::SCHEMA_CHECKS_IN_PARALLEL),
             gate,
             log,
         }
@@ -108,7 +109,10 @@ impl Schemas {
         shown: Shown,
     ) -> Result<Registered, SchemaError> {
         let local = self.admit_schema(session, &subject, &schema)?;
-        self.compute(local, move |registry| registry.look_up(&subject, schema, shown)).await
+        self.compute(local, session, move |registry, budget| {
+            registry.look_up(&subject, schema, shown, budget)
+        })
+        .await
     }
 
     /// Returns how a schema violates the level of a subject; see [`Registry::incompatibilities`].
@@ -124,8 +128,10 @@ impl Schemas {
         version: Option<Version>,
     ) -> Result<Vec<String>, SchemaError> {
         let local = self.admit_schema(session, &subject, &schema)?;
-        self.compute(local, move |registry| registry.incompatibilities(&subject, schema, version))
-            .await
+        self.compute(local, session, move |registry, budget| {
+            registry.incompatibilities(&subject, schema, version, budget)
+        })
+        .await
     }
 
     /// Returns the decoder for values with a schema, or `None` if its language has none.
@@ -150,7 +156,10 @@ impl Schemas {
             }
             schema
         };
-        self.compute(self.gate.local()?, move |registry| registry.decoder(&schema)).await
+        self.compute(self.gate.local()?, session, move |registry, budget| {
+            registry.decoder(&schema, budget)
+        })
+        .await
     }
 
     /// Converts a schema that the caller has read; see [`Registry::serialize`].
@@ -164,7 +173,8 @@ impl Schemas {
         schema: Arc<Schema>,
     ) -> Result<Arc<Schema>, SchemaError> {
         let local = self.gate.admit_user(session)?;
-        self.compute(local, move |registry| registry.serialize(schema)).await
+        self.compute(local, session, move |registry, budget| registry.serialize(schema, budget))
+            .await
     }
 
     /// Runs work that parses schemas or checks messages, within the node's limit for such work.
@@ -173,9 +183,10 @@ impl Schemas {
     /// [`BrokerError::Overloaded`].
     pub async fn validate<T: Send + 'static>(
         &self,
-        work: impl FnOnce() -> T + Send + 'static,
+        session: &Session,
+        work: impl FnOnce(&mut Budget) -> T + Send + 'static,
     ) -> Result<T, BrokerError> {
-        Ok(reserve(&self.checks).await?.run("schema-validate", work).await)
+        Ok(reserve(&self.checks, session).await?.run("schema-validate", work).await)
     }
 
     fn admit_schema(
@@ -213,14 +224,18 @@ impl Schemas {
         let has_old_nodes = local.metadata().state().require(FeatureLevel::SEVEN).is_err();
         if has_old_nodes && let Change::Register(_, schema) = &change {
             let schema = schema.clone();
-            self.compute(local, move |registry| registry.check_defaults(schema)).await?;
+            self.compute(local, session, move |registry, budget| {
+                registry.check_defaults(schema, budget)
+            })
+            .await?;
         }
         let topic = match find_topic(local).await? {
             Some(topic) => topic,
             None => {
                 // A backup can be restored only while the topic is missing.
-                let (first, slot) = (change.clone(), reserve(&self.plans).await?);
-                let plan = slot.run("schema-plan", move || Registry::default().plan(first, ""));
+                let (first, slot) = (change.clone(), reserve(&self.plans, session).await?);
+                let plan = slot
+                    .run("schema-plan", move |budget| Registry::default().plan(first, "", budget));
                 let plan = plan.await?;
                 if plan.records.is_empty() {
                     return Ok(plan.outcome);
@@ -229,7 +244,7 @@ impl Schemas {
             }
         };
         let (id, call) = (partition(&topic)?, LeaderCall::Schemas(Box::new(change.clone())));
-        let here = || self.execute(local, id, change.clone());
+        let here = || self.execute(local, Some(session), id, change.clone());
         match route(local, Some(session), id, &call, limits::LEADER_WAIT, here).await? {
             Answer::Schemas(result) => Ok(result?),
             _ => Err(BrokerError::UnexpectedAnswer.into()),
@@ -247,16 +262,19 @@ impl Schemas {
     async fn compute<T: Send + 'static>(
         &self,
         local: &Arc<ServingNode>,
-        work: impl FnOnce(&Registry) -> Result<T, RegistryError> + Send + 'static,
+        caller: &Caller,
+        work: impl FnOnce(&Registry, &mut Budget) -> Result<T, RegistryError> + Send + 'static,
     ) -> Result<T, SchemaError> {
-        let slot = reserve(&self.checks).await?;
+        let slot = reserve(&self.checks, caller).await?;
         let registry = self.current(local).await?;
-        Ok(slot.run("schema-check", move || work(&registry)).await?)
+        Ok(slot.run("schema-check", move |budget| work(&registry, budget)).await?)
     }
 }
 
-async fn reserve(slots: &ComputeSlots) -> Result<Slot<'_>, BrokerError> {
-    timeout(limits::SCHEMAS_WAIT, slots.reserve()).await.map_err(|_| BrokerError::Overloaded)
+async fn reserve<'a>(slots: &'a SharedSlots, caller: &Caller) -> Result<Slot<'a>, BrokerError> {
+    timeout(limits::SCHEMAS_WAIT, slots.reserve(caller.name()))
+        .await
+        .map_err(|_| BrokerError::Overloaded)
 }
 
 async fn find_topic(local: &ServingNode) -> Result<Option<Arc<Topic>>, BrokerError> {

@@ -72,7 +72,11 @@ pub(crate) async fn checked(call: &Call, sent: Option<v1::Schema>) -> Result<Sch
     };
     let schema = Schema { kind, text: sent.definition, references: Vec::new() };
     schema.check_size()?;
-    Ok(call.broker().schemas().validate(move || Validator::new(&schema).map(|_| schema)).await??)
+    Ok(call
+        .broker()
+        .schemas()
+        .validate(&call.session, move |budget| Validator::new(&schema, budget).map(|_| schema))
+        .await??)
 }
 
 fn describe(it: &Registered, is_full: bool) -> v1::Schema {

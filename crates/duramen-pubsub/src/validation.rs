@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use duramen_broker::{Operation, PlainRecord, Resource, Session};
 use duramen_metadata::Topic;
-use duramen_schema::{Encoding, Registered, Schema, Validator};
+use duramen_schema::{Budget, Encoding, Registered, Schema, Validator};
 use tonic::Code;
 
 use crate::call::Call;
@@ -109,15 +109,17 @@ fn match_schemas(
     schemas: &[Arc<Schema>],
     messages: &[Bytes],
     encoding: Encoding,
+    budget: &mut Budget,
 ) -> Result<Vec<usize>, CallError> {
+    let mut for_messages = budget.for_messages();
     // A message that fits no schema keeps the first schema's error.
     let mut results: Vec<Result<usize, Option<String>>> = vec![Err(None); messages.len()];
     for (place, schema) in schemas.iter().enumerate() {
-        let mut validator = Validator::new(schema)?;
+        let validator = Validator::new(schema, budget)?;
         for (message, result) in messages.iter().zip(&mut results) {
             if let Err(first) = result {
                 *result = validator
-                    .check(message, encoding)
+                    .check(message, encoding, &mut for_messages)
                     .map(|()| place)
                     .map_err(|it| first.take().or(Some(it)));
             }
@@ -153,7 +155,7 @@ pub(crate) async fn check_and_mark(
     let places = call
         .broker()
         .schemas()
-        .validate(move || match_schemas(&schemas, &messages, encoding))
+        .validate(&call.session, move |budget| match_schemas(&schemas, &messages, encoding, budget))
         .await??;
     for (record, place) in records.iter_mut().zip(places) {
         record.set_header("googclient_schemaname", settings.schema.clone());
@@ -182,7 +184,9 @@ pub(crate) async fn validate_message(
     };
     call.broker()
         .schemas()
-        .validate(move || match_schemas(&[schema], &[request.message], encoding))
+        .validate(&call.session, move |budget| {
+            match_schemas(&[schema], &[request.message], encoding, budget)
+        })
         .await??;
     Ok(v1::ValidateMessageResponse {})
 }

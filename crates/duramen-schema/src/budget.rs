@@ -1,28 +1,85 @@
 //! Bounds the time and the memory that hostile schemas can use.
 
+use std::sync::{Arc, Weak};
+
 use crate::error::RegistryError;
-use crate::limits::STEPS_MAX;
+use crate::json::JsonSize;
+use crate::limits::{STEPS_MAX, VALIDATION_STEPS};
 
 /// Bytes of text that count as one step.
 const TEXT_BYTES_PER_STEP: usize = 16;
 
+/// Memory of parsed JSON that counts as one step: one list or object.
+const TREE_BYTES_PER_STEP: usize = 400;
+
 /// The steps that a request has left.
 #[derive(Debug)]
-pub(crate) struct Budget(usize);
+pub struct Budget {
+    steps: usize,
+    lifeline: Option<Weak<()>>,
+}
+
+/// A request holds this while it waits for work on another thread. Dropping it ends that work.
+#[derive(Debug, Default)]
+pub struct Lifeline(Arc<()>);
+
+impl Lifeline {
+    /// Returns the budget for the request's schemas.
+    #[must_use]
+    pub fn budget(&self) -> Budget {
+        Budget { steps: STEPS_MAX, lifeline: Some(Arc::downgrade(&self.0)) }
+    }
+}
+
+impl Default for Budget {
+    fn default() -> Self {
+        Self::new()
+    }
+}
 
 impl Budget {
-    pub(crate) const fn new() -> Self {
-        Self(STEPS_MAX)
+    /// Returns the budget for work that cannot be cancelled.
+    #[must_use]
+    pub const fn new() -> Self {
+        Self::of(STEPS_MAX)
     }
 
     pub(crate) const fn of(steps: usize) -> Self {
-        Self(steps)
+        Self { steps, lifeline: None }
+    }
+
+    /// Returns the budget for checking all messages of the same request.
+    #[must_use]
+    pub fn for_messages(&self) -> Self {
+        Self { steps: VALIDATION_STEPS, lifeline: self.lifeline.clone() }
     }
 
     pub(crate) fn spend(&mut self, steps: usize) -> Result<(), RegistryError> {
-        let left = self.0.checked_sub(steps);
-        self.0 = left.unwrap_or(0);
-        left.map(drop).ok_or_else(|| RegistryError::invalid("checking it takes too many steps"))
+        if let Some(lifeline) = &self.lifeline
+            && lifeline.strong_count() == 0
+        {
+            return Err(self.exhaust("its request has ended"));
+        }
+        if steps > self.steps {
+            return Err(self.exhaust("checking it takes too many steps"));
+        }
+        self.steps -= steps;
+        Ok(())
+    }
+
+    /// Fails all further steps, so that a costly schema is not skipped like an unreadable one.
+    pub(crate) fn exhaust(&mut self, reason: &str) -> RegistryError {
+        self.steps = 0;
+        RegistryError::invalid(reason)
+    }
+
+    /// Pays for parsing JSON, by its length or its tree, whichever costs more.
+    pub(crate) fn read_json(&mut self, text: &[u8]) -> Result<JsonSize, RegistryError> {
+        let text_steps = 1 + text.len() / TEXT_BYTES_PER_STEP;
+        self.spend(text_steps)?;
+        let size = JsonSize::of(text);
+        self.spend((size.tree_bytes() / TREE_BYTES_PER_STEP).saturating_sub(text_steps))?;
+        Ok(size)
     }
 
     pub(crate) fn read(&mut self, text: &str) -> Result<(), RegistryError> {
@@ -32,7 +89,7 @@ impl Budget {
     /// Parses JSON. The parser rejects more than 127 levels, which bounds every recursion over the
     /// result.
     pub(crate) fn parse(&mut self, text: &str) -> Result<serde_json::Value, RegistryError> {
-        self.read(text)?;
+        self.read_json(text.as_bytes())?;
         serde_json::from_str(text).map_err(RegistryError::invalid)
     }
 }

@@ -12,6 +12,8 @@ use serde_json::Value;
 pub(crate) use self::compare::read_problem;
 use crate::budget::Budget;
 use crate::error::RegistryError;
+use crate::json::JsonSize;
+use crate::limits::DOCUMENTS_BYTES_MAX;
 use crate::schema::Source;
 
 /// A schema after those that it refers to, each with its name and its `$id`.
@@ -23,6 +25,11 @@ impl Documents {
         sources: &[Source<'_>],
         budget: &mut Budget,
     ) -> Result<Self, RegistryError> {
+        let trees = sources.iter().map(|it| JsonSize::of(it.text.as_bytes()).tree_bytes());
+        if trees.sum::<usize>() > DOCUMENTS_BYTES_MAX {
+            let reason = "with its references, it has too many lists, objects and values";
+            return Err(budget.exhaust(reason));
+        }
         let parsed = sources.iter().map(|it| {
             let document = budget.parse(it.text)?;
             let names = [it.name].into_iter().chain(document["$id"].as_str());

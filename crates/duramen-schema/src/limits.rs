@@ -10,6 +10,9 @@ pub const SCHEMA_BYTES_MAX: usize = 1 << 20;
 /// fields as fit the largest schema needs about 22 MiB.
 pub const TREE_BYTES_MAX: usize = 32 << 20;
 
+/// The same for a JSON schema with those that it refers to. A comparison holds two such sets.
+pub const DOCUMENTS_BYTES_MAX: usize = 2 * TREE_BYTES_MAX;
+
 /// Schemas that one schema refers to, directly or indirectly.
 pub const REFERENCES_MAX: usize = 100;
 
@@ -57,8 +60,12 @@ pub const COMPARISON_DEPTH_MAX: usize = 200;
 /// Memory of a compiled pattern for the names of properties.
 pub const PATTERN_BYTES: usize = 256 << 10;
 
-/// The steps for compiling it, so that a comparison holds at most 128 patterns.
+/// The fewest steps for compiling it, so that a comparison holds at most 128 patterns.
 pub const PATTERN_STEPS: usize = STEPS_MAX / 128;
+
+/// The steps for each byte of a pattern, so that none has more than 16 KiB. Parsing takes hundreds
+/// of bytes for each, and a class takes time in the square of its length.
+pub const PATTERN_STEPS_PER_BYTE: usize = 256;
 
 /// Work for one request, in steps of about one comparison. This takes a second or two, and is
 /// enough to compare a schema with the largest subject.
@@ -73,14 +80,14 @@ pub const VALUE_DEPTH_MAX: usize = 100;
 /// Size of a decoded value. An empty record or a null needs no input, so the input is no bound.
 pub const DECODED_BYTES_MAX: usize = 8 << 20;
 
-/// Stack of the recursive validator of JSON Schema. Unoptimized, it needs up to 16 MiB.
-pub(crate) const VALIDATOR_STACK_BYTES: usize = 64 << 20;
-
 /// Fields and branches of a schema that the messages of one request are compared with: about a second.
 pub(crate) const VALIDATION_STEPS: usize = 32 << 20;
 
 /// Size of a Protobuf message that is decoded. Its tree can take hundreds of times as much memory.
 pub(crate) const PROTOBUF_DECODED_BYTES: usize = 256 << 10;
+
+/// That size times the width of the schema. Up to a width of 512, the largest message is decoded.
+pub(crate) const PROTOBUF_DECODED_WORK: usize = 512 * PROTOBUF_DECODED_BYTES;
 
 /// Nested objects of a decoded Protobuf message. Each needs room on the stack.
 pub(crate) const PROTOBUF_DECODED_DEPTH: usize = 32;

@@ -46,6 +46,7 @@ impl Parsed {
                 json_schema::read_problem(reader, writer, budget).map(Vec::from_iter)
             }
             (Self::Protobuf(reader), Self::Protobuf(writer)) => {
+                budget.spend(protobuf::cost::comparison_steps(reader.parent_pool()))?;
                 Ok(protobuf::read_problems(reader, writer))
             }
             _ => Ok(Vec::new()),

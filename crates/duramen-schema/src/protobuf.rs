@@ -1,11 +1,13 @@
 //! Schemas of Protocol Buffers. Clients send the text of a file, or its descriptor in Base64.
 
 mod compare;
+pub(crate) mod cost;
 mod decode;
 mod known;
 mod message;
 mod prepare;
 mod scan;
+mod similar;
 #[cfg(test)]
 mod tests;
 
@@ -37,10 +39,11 @@ pub(crate) fn parse(
         (Files { pool: DescriptorPool::global(), exports: BTreeMap::new() }, 0);
     let Some(file) = read(own, &mut parts)? else { return Ok(None) };
     let has_imports = imports.iter().all(|it| {
-        read(it, &mut parts).ok().flatten().is_some_and(|file| files.add(file) == Ok(true))
+        read(it, &mut parts).ok().flatten().is_some_and(|file| files.add(file, budget) == Ok(true))
     });
-    budget.spend(4 * parts)?;
-    let is_added = has_imports && files.add(file)?;
+    // This also fails if an import has used up the budget.
+    budget.spend(1 + 4 * parts)?;
+    let is_added = has_imports && files.add(file, budget)?;
     Ok(files.pool.get_file_by_name(own.name).filter(|_| is_added))
 }
 
@@ -53,8 +56,15 @@ struct Files {
 
 impl Files {
     /// Returns `false` for similar names of fields, which `protoc` accepts and the pool does not.
-    fn add(&mut self, mut file: FileDescriptorProto) -> Result<bool, RegistryError> {
+    fn add(
+        &mut self,
+        mut file: FileDescriptorProto,
+        budget: &mut Budget,
+    ) -> Result<bool, RegistryError> {
         prepare::file(&mut file)?;
+        budget.spend(cost::link_steps(&file, &self.pool))?;
+        let is_proto3 = file.syntax() == "proto3";
+        let renamed = similar::rename(&mut file.message_type, is_proto3)?;
         let public = file
             .public_dependency
             .iter()
@@ -71,16 +81,8 @@ impl Files {
         self.exports.insert(file.name().to_owned(), exports);
         file.dependency = Vec::from_iter(imports);
         (file.public_dependency, file.weak_dependency) = Default::default();
-        match self.pool.add_file_descriptor_proto(file).map_err(|error| error.to_string()) {
-            Ok(()) => Ok(true),
-            Err(error)
-                if error.starts_with("camel-case name")
-                    || error.starts_with("a field with JSON name") =>
-            {
-                Ok(false)
-            }
-            Err(error) => Err(RegistryError::invalid(error)),
-        }
+        self.pool.add_file_descriptor_proto(file).map_err(RegistryError::invalid)?;
+        Ok(renamed == 0)
     }
 
     fn visible<'a>(&self, imports: impl Iterator<Item = &'a String>) -> BTreeSet<String> {

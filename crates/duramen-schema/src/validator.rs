@@ -5,10 +5,9 @@ use prost_reflect::{DynamicMessage, MessageDescriptor};
 use crate::avro::AvroDecoder;
 use crate::budget::Budget;
 use crate::error::RegistryError;
-use crate::json::JsonSize;
-use crate::limits::{TREE_BYTES_MAX, VALIDATION_STEPS};
+use crate::limits::TREE_BYTES_MAX;
 use crate::parsed::Parsed;
-use crate::protobuf;
+use crate::protobuf::{self, cost};
 use crate::schema::{Schema, Source};
 
 /// How a message is written.
@@ -20,14 +19,15 @@ pub enum Encoding {
     Json,
 }
 
-/// Checks the messages of one request, with a limit for their total work.
+/// Checks messages against one schema.
 #[derive(Debug)]
-pub struct Validator(Language, Budget);
+pub struct Validator(Language);
 
 #[derive(Debug)]
 enum Language {
     Avro(AvroDecoder),
-    Protobuf(MessageDescriptor),
+    /// With the steps for each value in JSON.
+    Protobuf(MessageDescriptor, usize),
 }
 
 impl Validator {
@@ -35,8 +35,7 @@ impl Validator {
     ///
     /// # Errors
     /// [`RegistryError::InvalidSchema`].
-    pub fn new(schema: &Schema) -> Result<Self, RegistryError> {
-        let budget = &mut Budget::new();
+    pub fn new(schema: &Schema, budget: &mut Budget) -> Result<Self, RegistryError> {
         // This also limits the memory of the parser.
         schema.fingerprint(budget)?;
         let language = match Parsed::new(
@@ -46,36 +45,53 @@ impl Validator {
         )? {
             Parsed::Avro(types) => Some(Language::Avro(AvroDecoder::new(types))),
             Parsed::Protobuf(file) if file.messages().len() == 1 => {
-                file.messages().next().map(Language::Protobuf)
+                let steps = 1 + cost::longest_search(file.parent_pool()) / cost::SEARCHED_PER_STEP;
+                file.messages().next().map(|it| Language::Protobuf(it, steps))
             }
             _ => None,
         };
-        language.map(|it| Self(it, Budget::of(VALIDATION_STEPS))).ok_or_else(|| {
+        language.map(Self).ok_or_else(|| {
             RegistryError::invalid("expected Avro, or proto2 or proto3 with one top-level message")
         })
     }
 
-    /// Checks a message.
+    /// Checks a message. All checks of a request share one [`Budget::for_messages`].
     ///
     /// # Errors
     /// Why it does not fit.
-    pub fn check(&mut self, message: &[u8], encoding: Encoding) -> Result<(), String> {
-        if encoding == Encoding::Json && JsonSize::of(message).tree_bytes() > TREE_BYTES_MAX {
-            return Err("it has too many values to be checked".to_owned());
+    pub fn check(
+        &self,
+        message: &[u8],
+        encoding: Encoding,
+        budget: &mut Budget,
+    ) -> Result<(), String> {
+        if encoding == Encoding::Json {
+            let size = budget.read_json(message).map_err(|it| it.to_string())?;
+            if size.tree_bytes() > TREE_BYTES_MAX {
+                return Err("it has too many values to be checked".to_owned());
+            }
+            let steps = match self.0 {
+                Language::Avro(_) => 1,
+                Language::Protobuf(_, steps) => steps,
+            };
+            budget.spend((size.containers + size.commas) * steps).map_err(|it| it.to_string())?;
         }
         match (&self.0, encoding) {
-            (Language::Avro(avro), Encoding::Binary) => avro
-                .fits(message)
-                .then_some(())
-                .ok_or_else(|| "it is not binary Avro of this type".to_owned()),
-            (Language::Avro(avro), Encoding::Json) => avro.types.check_json(
-                &serde_json::from_slice(message).map_err(|it| it.to_string())?,
-                &mut self.1,
-            ),
-            (Language::Protobuf(kind), Encoding::Binary) => {
-                protobuf::check_message(kind, message, 0, &mut self.1).map_err(|it| it.to_string())
+            (Language::Avro(avro), Encoding::Binary) => {
+                if avro.fits(message, budget) {
+                    return Ok(());
+                }
+                // This fails if the cause was the budget.
+                budget.spend(1).map_err(|it| it.to_string())?;
+                Err("it is not binary Avro of this type".to_owned())
             }
-            (Language::Protobuf(kind), Encoding::Json) => {
+            (Language::Avro(avro), Encoding::Json) => avro
+                .types
+                .check_json(&serde_json::from_slice(message).map_err(|it| it.to_string())?, budget),
+            (Language::Protobuf(kind, _), Encoding::Binary) => {
+                protobuf::check_message(kind, message, 0, budget).map_err(|it| it.to_string())
+            }
+            (Language::Protobuf(kind, _), Encoding::Json) => {
                 let mut json = serde_json::Deserializer::from_slice(message);
                 let parsed = DynamicMessage::deserialize(kind.clone(), &mut json)
                     .and_then(|it| json.end().map(|()| it));
@@ -83,6 +99,7 @@ impl Validator {
                 self.check(
                     &prost::Message::encode_to_vec(&parsed.map_err(|it| it.to_string())?),
                     Encoding::Binary,
+                    budget,
                 )
             }
         }
@@ -95,12 +112,22 @@ mod tests {
     use crate::SchemaType;
 
     fn verdicts(kind: SchemaType, text: &str, encoding: Encoding, messages: &[&[u8]]) -> String {
-        let mut validator =
-            Validator::new(&Schema { kind, text: text.to_owned(), references: Vec::new() })
-                .unwrap();
+        let validator = Validator::new(
+            &Schema { kind, text: text.to_owned(), references: Vec::new() },
+            &mut Budget::new(),
+        )
+        .unwrap();
         messages
             .iter()
-            .map(|it| if validator.check(it, encoding).is_ok() { '+' } else { '-' })
+            .map(
+                |it| {
+                    if validator.check(it, encoding, &mut Budget::new()).is_ok() {
+                        '+'
+                    } else {
+                        '-'
+                    }
+                },
+            )
             .collect()
     }
 
@@ -169,12 +196,14 @@ mod tests {
     #[test]
     fn work_for_wide_types_is_limited() {
         let text = "message M { repeated M m = 1; optional bool a = 2; }".to_owned();
-        let Validator(language, _) =
-            Validator::new(&Schema { kind: SchemaType::Protobuf, text, references: Vec::new() })
-                .unwrap();
-        let mut validator = Validator(language, Budget::of(30));
+        let validator = Validator::new(
+            &Schema { kind: SchemaType::Protobuf, text, references: Vec::new() },
+            &mut Budget::new(),
+        )
+        .unwrap();
+        let budget = &mut Budget::of(30);
         assert_eq!(
-            [(); 2].map(|()| validator.check(&b"\n\0".repeat(9), Encoding::Binary).is_ok()),
+            [(); 2].map(|()| validator.check(&b"\n\0".repeat(9), Encoding::Binary, budget).is_ok()),
             [true, false]
         );
     }

@@ -36,7 +36,7 @@ pub struct ValueDecoder(Language);
 enum Language {
     Avro(AvroDecoder),
     Json,
-    Protobuf(FileDescriptor),
+    Protobuf { file: FileDescriptor, width: usize },
 }
 
 impl ValueDecoder {
@@ -64,7 +64,10 @@ impl ValueDecoder {
         }
         Ok(match parse()? {
             Parsed::Avro(types) => Some(Self(Language::Avro(AvroDecoder::new(types)))),
-            Parsed::Protobuf(file) => Some(Self(Language::Protobuf(file))),
+            Parsed::Protobuf(file) => {
+                let width = protobuf::cost::width(file.parent_pool());
+                Some(Self(Language::Protobuf { file, width }))
+            }
             Parsed::Json(_) | Parsed::Unchecked => None,
         })
     }
@@ -75,7 +78,7 @@ impl ValueDecoder {
         match self.0 {
             Language::Avro(_) => SchemaType::Avro,
             Language::Json => SchemaType::Json,
-            Language::Protobuf(_) => SchemaType::Protobuf,
+            Language::Protobuf { .. } => SchemaType::Protobuf,
         }
     }
 
@@ -85,7 +88,7 @@ impl ValueDecoder {
         match &self.0 {
             Language::Avro(avro) => avro.memory_bytes(),
             Language::Json => 0,
-            Language::Protobuf(file) => protobuf::memory_bytes(file),
+            Language::Protobuf { file, .. } => protobuf::memory_bytes(file),
         }
     }
 
@@ -98,7 +101,26 @@ impl ValueDecoder {
                 let text = str::from_utf8(payload).ok()?;
                 serde_json::from_str::<IgnoredAny>(text).is_ok().then(|| text.to_owned())
             }
-            Language::Protobuf(file) => protobuf::decode(file, payload),
+            Language::Protobuf { file, width } => protobuf::decode(file, *width, payload),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn memory_of_a_decoder_includes_all_full_names() {
+        let long = "n".repeat(400);
+        let aliases: Vec<_> = (0..1_000).map(|it| format!("a{it}")).collect();
+        let avro =
+            format!(r#"{{"type":"fixed","size":1,"name":"{long}.F","aliases":{aliases:?}}}"#);
+        let fields: String = (1..=1_000).map(|it| format!("optional bool a{it} = {it};")).collect();
+        let protobuf = format!("package google.protobuf; message {long} {{ {fields} }}");
+        for (kind, text) in [(SchemaType::Avro, avro), (SchemaType::Protobuf, protobuf)] {
+            let decoder = ValueDecoder::parse(kind, &text, &[]).unwrap().unwrap();
+            assert!(decoder.memory_bytes() > 1_000 * long.len(), "{kind:?}");
         }
     }
 }

@@ -2,7 +2,7 @@
 //! Also the searches of the JSON API, which shares its crate.
 
 use duramen_env::fuzz::{Decoder, MemoryLimit, Verdict, round_trip};
-use duramen_schema::{Change, Record, Registry, Schema, SchemaType, Shown, Version};
+use duramen_schema::{Budget, Change, Record, Registry, Schema, SchemaType, Shown, Version};
 use serde_json::json;
 
 use super::queue::verdict;
@@ -46,8 +46,8 @@ pub(super) const DECODERS: &[Decoder] = &[
         name: "schema-protobuf",
         run: |bytes| check(SchemaType::Protobuf, PROTOBUF, bytes),
         seeds: || {
-            let descriptor =
-                Registry::default().serialize(schema(SchemaType::Protobuf, PROTOBUF).into());
+            let descriptor = Registry::default()
+                .serialize(schema(SchemaType::Protobuf, PROTOBUF).into(), &mut Budget::new());
             descriptor.iter().map(|it| it.text.as_str()).chain([PROTOBUF]).map(Into::into).collect()
         },
         seal: None,
@@ -92,8 +92,11 @@ fn schema(kind: SchemaType, text: &str) -> Schema {
 }
 
 fn register(kind: SchemaType, text: &str) -> Option<Vec<Record>> {
-    let plan =
-        Registry::default().plan(Change::Register("s".into(), schema(kind, text)), "cluster");
+    let plan = Registry::default().plan(
+        Change::Register("s".into(), schema(kind, text)),
+        "cluster",
+        &mut Budget::new(),
+    );
     plan.ok().map(|plan| plan.records)
 }
 
@@ -102,10 +105,18 @@ fn check(kind: SchemaType, other: &str, bytes: &[u8]) -> Verdict {
     let (text, mut registry) = (String::from_utf8_lossy(bytes), Registry::default());
     let Some(records) = register(kind, &text) else { return Verdict::Refused };
     records.into_iter().for_each(|record| registry.apply(record));
-    let problems =
-        |text| registry.incompatibilities("s", schema(kind, text), Some(Version::LATEST));
+    let problems = |text| {
+        registry.incompatibilities(
+            "s",
+            schema(kind, text),
+            Some(Version::LATEST),
+            &mut Budget::new(),
+        )
+    };
     drop(problems(other));
-    if !registry.is_complete() || registry.look_up("s", schema(kind, &text), Shown::Live).is_err() {
+    if !registry.is_complete()
+        || registry.look_up("s", schema(kind, &text), Shown::Live, &mut Budget::new()).is_err()
+    {
         return Verdict::Broken("a registered schema is not found");
     }
     match problems(&text) {
@@ -116,7 +127,9 @@ fn check(kind: SchemaType, other: &str, bytes: &[u8]) -> Verdict {
 
 /// A decoded value must be JSON.
 fn value(bytes: &[u8]) -> Verdict {
-    let Ok(Some(decoder)) = Registry::default().decoder(&schema(SchemaType::Avro, AVRO)) else {
+    let Ok(Some(decoder)) =
+        Registry::default().decoder(&schema(SchemaType::Avro, AVRO), &mut Budget::new())
+    else {
         return Verdict::Broken("the schema has no decoder");
     };
     match decoder

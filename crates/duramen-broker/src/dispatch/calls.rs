@@ -77,7 +77,7 @@ impl Dispatch {
                 log.fetch_here(local, id, offset, bytes_max).await
             }
             LeaderCall::Transaction(call) => transactions.execute(local, id, *call).await,
-            LeaderCall::Schemas(change) => schemas.execute(local, id, *change).await,
+            LeaderCall::Schemas(change) => schemas.execute(local, caller, id, *change).await,
         }
     }
 }

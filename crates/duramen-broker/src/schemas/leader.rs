@@ -11,6 +11,8 @@ use duramen_types::{Offset, Term, TopicPartition};
 use tokio::time::timeout;
 
 use super::Schemas;
+use super::slots::Share;
+use crate::access::authorize::Caller;
 use crate::access::serving_node::ServingNode;
 use crate::error::BrokerError;
 use crate::forward::format::Answer;
@@ -18,49 +20,62 @@ use crate::limits;
 use crate::log::produce;
 
 impl Schemas {
-    /// Executes a change after those that arrived earlier.
+    /// Executes a change after the earlier ones of its user.
     #[boxed]
     pub(crate) async fn execute(
         &self,
         local: &Arc<ServingNode>,
+        caller: Option<&Caller>,
         id: TopicPartition,
         change: Change,
     ) -> Result<Answer, BrokerError> {
-        let turn = timeout(limits::LEADER_WAIT, self.turn.lock()).await;
-        let _turn = turn.map_err(|_| BrokerError::Overloaded)?;
-        let changing =
-            timeout(limits::SCHEMAS_WAIT, Box::pin(self.decide_and_append(local, id, change)));
+        let share = self.plans.share(caller.map_or("", Caller::name));
+        let share =
+            timeout(limits::LEADER_WAIT, share).await.map_err(|_| BrokerError::Overloaded)?;
+        let changing = timeout(
+            limits::SCHEMAS_WAIT,
+            Box::pin(self.decide_and_append(local, &share, id, change)),
+        );
         changing.await.map_err(|_| BrokerError::UnknownOutcome)?.map(Answer::Schemas)
     }
 
+    /// The first plan is made without the turn, so that a costly schema does not delay other users.
+    /// If their changes come first, the plan is made again with the turn.
     async fn decide_and_append(
         &self,
         local: &Arc<ServingNode>,
+        share: &Share<'_>,
         id: TopicPartition,
         change: Change,
     ) -> Result<Result<Outcome, RegistryError>, BrokerError> {
+        let mut turn = None;
         loop {
             let found = local.find(SCHEMAS_TOPIC, id.topic, id.partition)?;
             let group = Arc::clone(&local.led(&found)?.group);
             let term = group.serving_term().ok_or(BrokerError::NoLeader)?;
-            let slot = self.plans.reserve().await;
+            let slot = share.reserve().await;
             let (registry, end) = self.catch_up(local, id).await?;
             let (change, cluster) = (change.clone(), local.writer.cluster.to_string());
-            let plan = match slot.run("schema-plan", move || registry.plan(change, &cluster)).await
-            {
+            let plan =
+                slot.run("schema-plan", move |budget| registry.plan(change, &cluster, budget));
+            let plan = match plan.await {
                 Ok(plan) => plan,
                 Err(error) => return Ok(Err(error)),
             };
-            if plan.records.is_empty()
-                || self.append_at(local, &group, term, end, &plan.records).await?
-            {
+            if plan.records.is_empty() {
+                return Ok(Ok(plan.outcome));
+            }
+            if turn.is_none() {
+                turn = Some(self.turn.lock().await);
+            }
+            if self.append_at(local, &group, term, end, &plan.records).await? {
                 return Ok(Ok(plan.outcome));
             }
         }
     }
 
     /// Commits records as one batch at an offset. Returns `false`, and stores nothing, if the log has
-    /// grown: a cancelled change or a leader in between may have added records.
+    /// grown: another change or a leader in between may have added records.
     async fn append_at(
         &self,
         local: &ServingNode,

@@ -6,6 +6,7 @@
 use serde::Serialize;
 
 use super::{Shape, Type, TypeIndex, Types};
+use crate::budget::Budget;
 use crate::limits::{DECODED_BYTES_MAX, VALUE_DEPTH_MAX};
 use crate::value::Form;
 
@@ -31,6 +32,9 @@ struct Decoding<'a> {
     output_max: usize,
     /// `None` if the output is not needed. It then only counts the work, with a byte for each value.
     form: Option<Form>,
+    /// The size of the output that was not needed.
+    discarded: usize,
+    budget: &'a mut Budget,
 }
 
 impl AvroDecoder {
@@ -46,34 +50,55 @@ impl AvroDecoder {
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
-        let symbols = self.types.table.iter().flat_map(|kind| match kind {
-            Type::Named(named) => match &named.shape {
-                Shape::Enum { ordered, .. } => &ordered[..],
-                Shape::Record(_) | Shape::Fixed(_) => &[],
-            },
-            _ => &[],
-        });
-        let fields = self.fields.iter().flatten().map(|(name, _)| name);
-        let names = fields.chain(symbols).chain(self.types.by_name.keys());
-        self.types.table.len() * PART_BYTES
-            + names.map(|it| PART_BYTES + 2 * it.len()).sum::<usize>()
+        let name_bytes = |name: &String| PART_BYTES + 2 * name.len();
+        let mut bytes = self.types.table.len() * PART_BYTES;
+        for kind in &self.types.table {
+            if let Type::Union(branches) = kind {
+                bytes += size_of_val(&branches[..]);
+            }
+            let Type::Named(named) = kind else { continue };
+            bytes += named.aliases.iter().chain([&named.name]).map(name_bytes).sum::<usize>();
+            bytes += match &named.shape {
+                Shape::Record(fields) => {
+                    let aliases = fields.values().flat_map(|it| &it.aliases);
+                    fields.keys().chain(aliases).map(name_bytes).sum()
+                }
+                Shape::Enum { ordered, .. } => ordered.iter().map(name_bytes).sum(),
+                Shape::Fixed(_) => 0,
+            };
+        }
+        bytes
     }
 
     pub(crate) fn decode(&self, input: &[u8], form: Form) -> Option<String> {
         let output_max = input.len().saturating_mul(OUTPUT_PER_BYTE).saturating_add(OUTPUT_BYTES);
         let output_max = output_max.min(DECODED_BYTES_MAX);
-        let mut decoding =
-            Decoding { decoder: self, input, output: Vec::new(), output_max, form: Some(form) };
+        let mut decoding = Decoding {
+            decoder: self,
+            input,
+            output: Vec::new(),
+            output_max,
+            form: Some(form),
+            discarded: 0,
+            budget: &mut Budget::of(2 * DECODED_BYTES_MAX),
+        };
         decoding.value(self.types.root, 0)?;
         let is_whole = decoding.input.is_empty() && decoding.output.len() <= output_max;
         String::from_utf8(decoding.output).ok().filter(|_| is_whole)
     }
 
     /// Whether the input is one value of the schema.
-    pub(crate) fn fits(&self, input: &[u8]) -> bool {
+    pub(crate) fn fits(&self, input: &[u8], budget: &mut Budget) -> bool {
         let output_max = input.len().saturating_mul(8).saturating_add(OUTPUT_BYTES);
-        let mut decoding =
-            Decoding { decoder: self, input, output: Vec::new(), output_max, form: None };
+        let mut decoding = Decoding {
+            decoder: self,
+            input,
+            output: Vec::new(),
+            output_max,
+            form: None,
+            discarded: 0,
+            budget,
+        };
         decoding.value(self.types.root, 0).is_some() && decoding.input.is_empty()
     }
 }
@@ -92,7 +117,12 @@ impl<'a> Decoding<'a> {
     }
 
     fn underlying(&mut self, kind: TypeIndex, depth: usize) -> Option<()> {
-        if depth > VALUE_DEPTH_MAX || self.output.len() > self.output_max {
+        self.budget.spend(1).ok()?;
+        if self.form.is_none() {
+            self.discarded += self.output.len();
+            self.output.clear();
+        }
+        if depth > VALUE_DEPTH_MAX || self.discarded + self.output.len() > self.output_max {
             return None;
         }
         let decoder = self.decoder;
@@ -228,7 +258,6 @@ impl<'a> Decoding<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::budget::Budget;
 
     fn decode(schema: &str, payload: &[u8]) -> Option<String> {
         let types = Types::parse([schema].into_iter(), &mut Budget::new()).unwrap();

@@ -151,7 +151,11 @@ fn default_that_does_not_fit_is_accepted_but_fills_no_missing_field() {
             "{schema}"
         );
         let sent = Schema { text: schema.to_string(), ..Schema::default() };
-        assert_eq!(crate::Registry::default().check_defaults(sent).is_ok(), fits, "{schema}");
+        assert_eq!(
+            crate::Registry::default().check_defaults(sent, &mut Budget::new()).is_ok(),
+            fits,
+            "{schema}"
+        );
     }
 }
 

@@ -5,14 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use regex::{Regex, RegexBuilder};
 use serde_json::Value;
 
 use super::keywords::{self, ANY, ARRAY, OBJECT, Types};
 use super::{Documents, Node};
 use crate::budget::Budget;
 use crate::error::RegistryError;
-use crate::limits::{COMPARISON_DEPTH_MAX, PATTERN_BYTES, PATTERN_STEPS};
+use crate::limits::{COMPARISON_DEPTH_MAX, PATTERN_BYTES, PATTERN_STEPS, PATTERN_STEPS_PER_BYTE};
+use crate::pattern::{Pattern, PatternCost};
 
 /// Returns a reason why a reader cannot read a writer's values.
 pub(crate) fn read_problem(reader: &Documents, writer: &Documents, budget: &mut Budget) -> Found {
@@ -52,7 +52,7 @@ struct Comparison<'a> {
     results: BTreeMap<Places, Option<String>>,
     /// The comparisons that count as passed. Each may rely on those before it.
     assumed: Vec<Places>,
-    patterns: BTreeMap<&'a str, Option<Regex>>,
+    patterns: BTreeMap<&'a str, Option<(Pattern, PatternCost)>>,
 }
 
 impl<'a> Comparison<'a> {
@@ -121,7 +121,7 @@ impl<'a> Comparison<'a> {
             }
             problem = first(choice.elements(), |alternative| {
                 let mut narrowed = self.conditions(&[alternative])?;
-                self.budget.spend(written.plain.len())?;
+                self.budget.spend(written.plain.len() + others.len())?;
                 narrowed.types &= written.types;
                 narrowed.plain.extend(&written.plain);
                 narrowed.choices.extend(others);
@@ -137,6 +137,7 @@ impl<'a> Comparison<'a> {
         let each_type =
             (0..Types::BITS).map(|bit| written.types & (1 << bit)).filter(|it| *it != 0);
         first(each_type, |types| {
+            self.budget.spend(written.plain.len() + written.choices.len())?;
             let narrowed = Conditions {
                 types,
                 plain: written.plain.clone(),
@@ -231,21 +232,27 @@ impl<'a> Comparison<'a> {
 
     /// A pattern that cannot be compiled matches nothing.
     fn matches(&mut self, pattern: &'a str, name: &str) -> Result<bool, RegistryError> {
-        let steps = if self.patterns.contains_key(pattern) { 1 } else { PATTERN_STEPS };
-        self.budget.spend(steps + pattern.len() + name.len())?;
-        let compile = || {
-            RegexBuilder::new(pattern)
-                .size_limit(PATTERN_BYTES)
-                .dfa_size_limit(PATTERN_BYTES)
-                .build()
-                .ok()
+        self.budget.spend(1 + pattern.len())?;
+        if !self.patterns.contains_key(pattern) {
+            let compiled = self.compile(pattern)?;
+            self.patterns.insert(pattern, compiled);
+        }
+        let Some((compiled, cost)) = &self.patterns[pattern] else { return Ok(false) };
+        self.budget.spend(cost.byte_steps.saturating_mul(1 + name.len()))?;
+        Ok(compiled.is_match(name))
+    }
+
+    fn compile(&mut self, pattern: &str) -> Result<Option<(Pattern, PatternCost)>, RegistryError> {
+        let too_costly = |_| {
+            RegistryError::invalid(format_args!(
+                "checking it takes too many steps, at the pattern {pattern:.100}"
+            ))
         };
-        Ok(self
-            .patterns
-            .entry(pattern)
-            .or_insert_with(compile)
-            .as_ref()
-            .is_some_and(|it| it.is_match(name)))
+        let steps = PATTERN_STEPS.max(pattern.len() * PATTERN_STEPS_PER_BYTE);
+        self.budget.spend(steps).map_err(too_costly)?;
+        let Ok(cost) = PatternCost::of(pattern) else { return Ok(None) };
+        self.budget.spend(cost.class_steps).map_err(too_costly)?;
+        Ok(Pattern::compile(pattern, PATTERN_BYTES).ok().map(|it| (it, cost)))
     }
 }
 

@@ -77,7 +77,13 @@ fn restricted(keyword: &str) -> Types {
 /// Returns the steps that it takes to compare a schema's own keywords.
 pub(super) fn steps(schema: &Value) -> usize {
     let keywords = schema.as_object().into_iter().flatten();
-    1 + keywords.map(|(key, it)| if restricted(key) == 0 { 1 } else { size(it) }).sum::<usize>()
+    let steps = keywords.map(|(key, value)| match (key.as_str(), value) {
+        // Each part of a pointer is copied and looked up.
+        ("$ref", Value::String(pointer)) => 1 + pointer.len() / 8,
+        _ if key == "type" || restricted(key) != 0 => size(value),
+        _ => 1,
+    });
+    1 + steps.sum::<usize>()
 }
 
 fn size(value: &Value) -> usize {

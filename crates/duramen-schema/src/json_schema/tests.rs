@@ -98,3 +98,13 @@ fn comparison_of_json_schemas_is_limited_in_depth() {
         assert_eq!(problem(&text, &text).is_ok(), links < COMPARISON_DEPTH_MAX);
     }
 }
+
+#[test]
+fn memory_of_a_schema_with_its_references_is_limited() {
+    let lists = crate::limits::TREE_BYTES_MAX / 1_000;
+    let part = format!(r#"{{"a":[{}0]}}"#, "[],".repeat(lists - 10));
+    for (parts, is_valid) in [(4, true), (5, false)] {
+        let sources = vec![Source { name: "part", text: &part }; parts];
+        assert_eq!(Documents::parse(&sources, &mut Budget::new()).is_ok(), is_valid);
+    }
+}

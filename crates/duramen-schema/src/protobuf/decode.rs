@@ -10,13 +10,19 @@ use prost_reflect::{
 };
 use serde_json::ser::{Formatter, Serializer};
 
-use crate::limits::{DECODED_BYTES_MAX, PROTOBUF_DECODED_BYTES, PROTOBUF_DECODED_DEPTH};
+use crate::limits::{
+    DECODED_BYTES_MAX, PROTOBUF_DECODED_BYTES, PROTOBUF_DECODED_DEPTH, PROTOBUF_DECODED_WORK,
+};
 use crate::schema::{Schema, SchemaType};
 
 /// The memory of a descriptor for each byte of its encoding.
 const MEMORY_PER_BYTE: usize = 32;
 
-pub(crate) fn decode(file: &FileDescriptor, mut payload: &[u8]) -> Option<String> {
+/// `width` is the file's [`super::cost::width`].
+pub(crate) fn decode(file: &FileDescriptor, width: usize, mut payload: &[u8]) -> Option<String> {
+    if payload.len().saturating_mul(width) > PROTOBUF_DECODED_WORK {
+        return None;
+    }
     to_json(message_type(file, &mut payload)?, payload, false)
 }
 
@@ -69,9 +75,16 @@ impl Schema {
 }
 
 pub(crate) fn memory_bytes(file: &FileDescriptor) -> usize {
-    let own =
-        file.parent_pool().file_descriptor_protos().filter(|it| it.package() != "google.protobuf");
-    own.map(|it| it.encoded_len() * MEMORY_PER_BYTE).sum()
+    let pool = file.parent_pool();
+    let common = DescriptorPool::global();
+    let own = pool.file_descriptor_protos().skip(common.files().len());
+    // Each field and value has two copies of its full name.
+    let messages = pool.all_messages().skip(common.all_messages().len());
+    let messages = messages.map(|it| (1 + it.fields().len()) * it.full_name().len());
+    let enums = pool.all_enums().skip(common.all_enums().len());
+    let enums = enums.map(|it| (1 + it.values().len()) * it.full_name().len());
+    own.map(|it| it.encoded_len() * MEMORY_PER_BYTE).sum::<usize>()
+        + 2 * messages.chain(enums).sum::<usize>()
 }
 
 /// Reads the path to the type: a count and that many indexes, as zigzag numbers. An empty path selects the first type.

@@ -21,9 +21,13 @@ pub(crate) fn check_message(
     }
     let mut required = BTreeSet::new();
     while !rest.is_empty() {
+        budget.spend(1)?;
         let (number, wire_type) = decode_key(&mut rest)?;
         let start = rest;
         skip_field(wire_type, number, &mut rest, DecodeContext::default())?;
+        if wire_type == WireType::StartGroup {
+            budget.spend(start.len() - rest.len())?;
+        }
         let Some(field) = kind.get_field(number) else { continue };
         required.extend((field.cardinality() == Cardinality::Required).then_some(number));
         let mut content = &start[..start.len() - rest.len()];
@@ -39,6 +43,7 @@ pub(crate) fn check_message(
             Kind::String if has_length => _ = str::from_utf8(content)?,
             other if other.wire_type() == wire_type => {}
             packed if has_length && field.is_list() => {
+                budget.spend(content.len())?;
                 while !content.is_empty() {
                     skip_field(packed.wire_type(), number, &mut content, DecodeContext::default())?;
                 }

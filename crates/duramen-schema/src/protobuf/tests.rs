@@ -146,3 +146,13 @@ fn descriptor_with_an_invalid_escape_is_rejected() {
         assert_eq!(parsed(&BASE64_STANDARD.encode(descriptor.encode_to_vec())).is_ok(), is_valid);
     }
 }
+
+#[test]
+fn declarations_count_with_the_length_of_their_scope() {
+    let fields: String = (1..=100).map(|it| format!("optional bool f{it} = {it};")).collect();
+    let is_parsed = |bytes| {
+        let text = format!("package {}; message M {{ {fields} }}", "p".repeat(bytes));
+        parse(&[Source { name: "own", text: &text }], &mut Budget::of(1_000)).is_ok()
+    };
+    assert_eq!([100, 500].map(is_parsed), [true, false]);
+}

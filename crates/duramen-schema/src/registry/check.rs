@@ -25,8 +25,8 @@ impl Registry {
         subject: &str,
         mut schema: Schema,
         version: Option<Version>,
+        budget: &mut Budget,
     ) -> Result<Vec<String>, RegistryError> {
-        let budget = &mut Budget::new();
         let earlier = match version {
             None => self.compared_versions(subject),
             Some(Version::LATEST) => self.versions(subject, Shown::Live).rev().take(1).collect(),
@@ -42,11 +42,14 @@ impl Registry {
     ///
     /// # Errors
     /// [`RegistryError`].
-    pub fn check_defaults(&self, mut schema: Schema) -> Result<(), RegistryError> {
+    pub fn check_defaults(
+        &self,
+        mut schema: Schema,
+        budget: &mut Budget,
+    ) -> Result<(), RegistryError> {
         if schema.kind != SchemaType::Avro {
             return Ok(());
         }
-        let budget = &mut Budget::new();
         self.pin_references(&mut schema, Shown::All)?;
         schema.fingerprint(budget)?;
         match self.parse(&schema, budget)? {
@@ -136,17 +139,26 @@ impl Registry {
     ///
     /// # Errors
     /// [`RegistryError`] if a reference is missing.
-    pub fn decoder(&self, schema: &Schema) -> Result<Option<ValueDecoder>, RegistryError> {
-        ValueDecoder::new(schema.kind, || self.parse(schema, &mut Budget::new()))
+    pub fn decoder(
+        &self,
+        schema: &Schema,
+        budget: &mut Budget,
+    ) -> Result<Option<ValueDecoder>, RegistryError> {
+        ValueDecoder::new(schema.kind, || self.parse(schema, budget))
     }
 
-    /// Replaces the text of a stored Protobuf schema with its descriptor in Base64, if it parses.
+    /// Replaces the text of a stored Protobuf schema with its descriptor in Base64, if it parses
+    /// within the budget.
     ///
     /// # Errors
-    /// [`RegistryError`] if that takes too many steps.
-    pub fn serialize(&self, mut schema: Arc<Schema>) -> Result<Arc<Schema>, RegistryError> {
+    /// [`RegistryError`].
+    pub fn serialize(
+        &self,
+        mut schema: Arc<Schema>,
+        budget: &mut Budget,
+    ) -> Result<Arc<Schema>, RegistryError> {
         if protobuf::descriptor_bytes(&schema.text).is_none()
-            && let Parsed::Protobuf(file) = self.parse_stored(&schema, &mut Budget::new())?
+            && let Ok(Parsed::Protobuf(file)) = self.parse(&schema, budget)
         {
             Arc::make_mut(&mut schema).text = protobuf::serialize(&file, &schema.text)?;
         }
@@ -159,8 +171,8 @@ impl Registry {
         &self,
         schema: &Schema,
         versions: impl Iterator<Item = Registered>,
+        budget: &mut Budget,
     ) -> Option<Registered> {
-        let budget = &mut Budget::new();
         let parsed = (schema.kind == SchemaType::Protobuf).then(|| self.parse(schema, budget))?;
         let Ok(Parsed::Protobuf(wanted)) = parsed else { return None };
         let imports = |schema: &Schema| -> BTreeSet<_> {
@@ -172,9 +184,12 @@ impl Registry {
                 .collect()
         };
         let own = imports(schema);
+        let steps = protobuf::cost::comparison_steps(wanted.parent_pool());
         versions.filter(|it| imports(&it.schema) == own).find(|it| {
             match self.parse(&it.schema, budget) {
-                Ok(Parsed::Protobuf(file)) => protobuf::has_same_messages(&wanted, &file),
+                Ok(Parsed::Protobuf(file)) => {
+                    budget.spend(steps).is_ok() && protobuf::has_same_messages(&wanted, &file)
+                }
                 _ => false,
             }
         })

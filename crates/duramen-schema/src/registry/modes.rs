@@ -60,12 +60,13 @@ impl Registry {
         mut schema: Schema,
         id: SchemaId,
         version: Option<Version>,
+        budget: &mut Budget,
     ) -> Result<Vec<Entry>, RegistryError> {
         if ![id.0, version.map_or(1, |it| it.0)].iter().all(|it| (1..=NUMBER_MAX).contains(it)) {
             return refuse(format!("ids and versions must be 1 to {NUMBER_MAX}"));
         }
         self.pin_references(&mut schema, Shown::All)?;
-        let fingerprint = schema.fingerprint(&mut Budget::new())?;
+        let fingerprint = schema.fingerprint(budget)?;
         if self.schemas.contains_key(&id) && !self.has_fingerprint(id, &fingerprint) {
             return refuse(format!("id {} belongs to another schema", id.0));
         }

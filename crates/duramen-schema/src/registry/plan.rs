@@ -122,7 +122,12 @@ impl Registry {
     ///
     /// # Errors
     /// [`RegistryError`].
-    pub fn plan(&self, change: Change, cluster: &str) -> Result<Plan, RegistryError> {
+    pub fn plan(
+        &self,
+        change: Change,
+        cluster: &str,
+        budget: &mut Budget,
+    ) -> Result<Plan, RegistryError> {
         change.check()?;
         let mut counters = Counters { cluster: cluster.to_owned(), ..self.counters.clone() };
         if !["", cluster].contains(&self.counters.cluster.as_str()) {
@@ -130,9 +135,11 @@ impl Registry {
         }
         let allowed = self.check_mode(&change);
         let (mut entries, outcome) = match change {
-            Change::Register(subject, schema) => self.register(subject, schema, &mut counters)?,
+            Change::Register(subject, schema) => {
+                self.register(subject, schema, &mut counters, budget)?
+            }
             Change::Revise { subject, schema, is_first } => {
-                self.revise(subject, schema, is_first, &mut counters)?
+                self.revise(subject, schema, is_first, &mut counters, budget)?
             }
             Change::Delete(subject, version, how) => self.delete(&subject, version, how)?,
             Change::SetLevel(subject, level) => self.set_level(subject, level)?,
@@ -141,7 +148,7 @@ impl Registry {
             }
             Change::Import(subject, schema, id, version) => {
                 counters.last_id = counters.last_id.max(id);
-                (self.import(subject, schema, id, version)?, Outcome::Registered(id))
+                (self.import(subject, schema, id, version, budget)?, Outcome::Registered(id))
             }
         };
         if !entries.is_empty() {
@@ -178,8 +185,8 @@ impl Registry {
         subject: String,
         mut schema: Schema,
         counters: &mut Counters,
+        budget: &mut Budget,
     ) -> Result<(Vec<Entry>, Outcome), RegistryError> {
-        let budget = &mut Budget::new();
         self.pin_references(&mut schema, Shown::Live)?;
         let fingerprint = schema.fingerprint(budget)?;
         if let Some(same) = self
@@ -206,8 +213,9 @@ impl Registry {
         mut schema: Schema,
         is_first: bool,
         counters: &mut Counters,
+        budget: &mut Budget,
     ) -> Result<(Vec<Entry>, Outcome), RegistryError> {
-        let (budget, earlier) = (&mut Budget::new(), self.compared_versions(&subject));
+        let earlier = self.compared_versions(&subject);
         if earlier.is_empty() != is_first {
             return Err(if is_first {
                 RegistryError::SubjectExists

@@ -130,13 +130,15 @@ impl Registry {
         subject: &str,
         mut schema: Schema,
         shown: Shown,
+        budget: &mut Budget,
     ) -> Result<Registered, RegistryError> {
         self.version(subject, Version::LATEST, shown)?;
         self.pin_references(&mut schema, Shown::All)?;
-        let fingerprint = schema.fingerprint(&mut Budget::new())?;
+        let fingerprint = schema.fingerprint(budget)?;
         let found =
             self.versions(subject, shown).rfind(|it| self.has_fingerprint(it.id, &fingerprint));
-        let equivalent = || self.find_equivalent(&schema, self.versions(subject, shown).rev());
+        let equivalent =
+            || self.find_equivalent(&schema, self.versions(subject, shown).rev(), budget);
         found.or_else(equivalent).ok_or(RegistryError::UnknownSchema)
     }
 

@@ -26,7 +26,7 @@ struct Topic {
 
 impl Topic {
     fn change_in(&mut self, cluster: &str, change: Change) -> Result<Outcome, RegistryError> {
-        let plan = self.registry.plan(change, cluster)?;
+        let plan = self.registry.plan(change, cluster, &mut crate::Budget::new())?;
         for record in plan.records {
             self.records.push(record.encode());
             self.registry.apply(record);
@@ -125,7 +125,10 @@ fn equal_schemas_share_an_id_and_are_registered_once() {
     assert_eq!(topic.records.len(), written);
     assert_eq!(topic.versions("t", Shown::Live), [(1, 2), (2, 1)]);
     let look_up = |subject, fields| {
-        topic.registry.look_up(subject, avro(fields), Shown::Live).map(|it| it.version.0)
+        topic
+            .registry
+            .look_up(subject, avro(fields), Shown::Live, &mut crate::Budget::new())
+            .map(|it| it.version.0)
     };
     assert_eq!(look_up("t", "a"), Ok(2));
     assert_eq!(look_up("t", "b"), Err(RegistryError::UnknownSchema));
@@ -150,7 +153,10 @@ fn each_level_checks_its_directions_and_versions() {
             topic.set_level(None, Level::None);
             assert_eq!(["a", "Ab"].map(|it| topic.register("s", avro(it))), [Ok(1), Ok(2)]);
             topic.set_level(Some("s"), level);
-            let problems = topic.registry.incompatibilities("s", avro(fields), None).unwrap();
+            let problems = topic
+                .registry
+                .incompatibilities("s", avro(fields), None, &mut crate::Budget::new())
+                .unwrap();
             let result = topic.register("s", avro(fields));
             assert_eq!(result.is_err(), !problems.is_empty());
             result.is_ok()

@@ -62,7 +62,10 @@ fn stored_schema_that_does_not_parse_keeps_its_id_and_can_be_followed() {
     ] {
         topic.change(change).unwrap();
     }
-    assert_eq!(*topic.registry.serialize(broken.clone().into()).unwrap(), broken);
+    assert_eq!(
+        *topic.registry.serialize(broken.clone().into(), &mut crate::Budget::new()).unwrap(),
+        broken
+    );
     assert_eq!(topic.register("s", broken), Ok(1));
     assert_eq!(topic.register("s", proto_file("message M {}")), Ok(2));
 }
