@@ -223,7 +223,7 @@ impl Groups {
         let led = self.group_led(session, Operation::Read, &request.group).await?;
         permissions::authorize_subscription(&led.local, session, &request.join.subscription)?;
         if let Some(pattern) = &request.join.subscription.pattern {
-            check_pattern(pattern)?;
+            led.shard.check_pattern(pattern).await?;
         }
         GroupSession::open(&led.local, session, led.shard, request).await
     }
@@ -434,15 +434,6 @@ impl Groups {
         let term = shard.term().ok_or(BrokerError::NoLeader)?;
         Ok(Led { local: Arc::clone(local), shard, term })
     }
-}
-
-/// Checks that a pattern is valid.
-///
-/// # Errors
-/// Returns [`BrokerError::InvalidRequest`] if it is not.
-pub(crate) fn check_pattern(pattern: &str) -> Result<(), BrokerError> {
-    let invalid = |error| BrokerError::InvalidRequest { field: "pattern", rule: error };
-    resolve::compile(pattern).map(drop).map_err(invalid)
 }
 
 fn unexpected(outcome: &Outcome) -> BrokerError {

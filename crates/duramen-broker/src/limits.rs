@@ -171,8 +171,9 @@ pub const PATTERN_COMPILED_BYTES_MAX: usize = 1 << 20;
 /// Characters of an unknown topic's name that an error contains: no topic has a longer name.
 pub const SHOWN_NAME_CHARS: usize = 249;
 
-/// Compiled patterns that the coordinator of a shard keeps.
-pub const PATTERNS_COMPILED_MAX: usize = 256;
+/// Work for the classes of a new pattern: tens of milliseconds. It is enough for four classes of all
+/// characters that ignore case.
+pub const PATTERN_STEPS_MAX: usize = 150_000;
 
 /// Session timeout of a member that does not specify one, in milliseconds.
 pub const SESSION_MS: u32 = 10_000;

@@ -16,7 +16,7 @@ use duramen_types::{Term, TopicPartition};
 
 use super::permissions::{authorize_change, authorize_subscription};
 use super::shard::Shard;
-use super::{Groups, Led, check_pattern};
+use super::{Groups, Led};
 use crate::access::authorize::Operation;
 use crate::access::session::Session;
 use crate::error::BrokerError;
@@ -188,7 +188,7 @@ impl Shard {
     ) -> Result<(), BrokerError> {
         let Subscription { names, pattern } = join.subscription.clone();
         if let Some(pattern) = &pattern {
-            check_pattern(pattern)?;
+            self.check_pattern(pattern).await?;
         }
         self.check_instance(term, group, &join)?;
         let member = join.member.clone();
@@ -318,7 +318,7 @@ impl Shard {
             return Ok(());
         }
         if let Some(pattern) = &subscription.pattern {
-            check_pattern(pattern)?;
+            self.check_pattern(pattern).await?;
         }
         let subscribe = Action::Subscribe { member: member.clone(), epoch, subscription };
         self.propose(term, group, subscribe).await.map(drop)

@@ -137,11 +137,7 @@ impl<'a> Coordinator<'a> {
             shard,
             metadata,
             term,
-            planner: Planner {
-                assignor,
-                topics: Arc::new(Topics::of(&metadata.state())),
-                patterns: Arc::default(),
-            },
+            planner: Planner { assignor, topics: Arc::new(Topics::of(&metadata.state())) },
             changes,
             due,
             pauses: Pauses::default(),

@@ -5,14 +5,13 @@ use std::sync::Arc;
 use duramen_group::{Action, Assignor, Excess, Group, GroupName, Phase, Racks, Resolution, State};
 
 use super::due::Work;
-use super::resolve::{Patterns, Topics};
+use super::resolve::Topics;
 
 /// The inputs that the plans of all groups share.
 #[derive(Clone)]
 pub(super) struct Planner {
     pub(super) assignor: &'static dyn Assignor,
     pub(super) topics: Arc<Topics>,
-    pub(super) patterns: Arc<Patterns>,
 }
 
 /// The changes to propose for a group.
@@ -45,7 +44,7 @@ impl Planner {
             Work::AssignUnresolved => false,
         };
         if resolves {
-            let find = |selector: &_| self.topics.find(selector, &self.patterns);
+            let find = |selector: &_| self.topics.find(selector);
             let found = group.plan_resolution(self.topics.index(), state.partition_room(), find);
             let part = found.resolution.unknown_part(group.resolution());
             plan.resolution = Some(part).filter(|(part, _)| !part.is_empty());
@@ -93,8 +92,7 @@ mod tests {
             };
             apply(&mut state, Action::Join(join));
         }
-        let planner =
-            Planner { assignor: &UniformSticky, topics: topics.into(), patterns: Arc::default() };
+        let planner = Planner { assignor: &UniformSticky, topics: topics.into() };
         let first = planner.plan(&state, &name, Work::Both, |_| Racks::new());
         assert_eq!(first.target, None);
         apply(&mut state, Action::Resolve(first.resolution.unwrap().0));

@@ -1,14 +1,13 @@
 //! Resolves subscriptions to topics.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
-use duramen_env::panics::lock;
-use duramen_group::{Group, Racks, Selector};
+use duramen_group::{Group, PATTERN_BYTES_MAX, Racks, Selector};
 use duramen_metadata::State;
 use duramen_node::MetadataCopy;
+use duramen_schema::{Pattern, PatternCost};
 use duramen_types::{MetadataIndex, TopicId, TopicPartition};
-use regex::{Regex, RegexBuilder};
 
 use crate::limits;
 
@@ -16,17 +15,21 @@ use crate::limits;
 ///
 /// # Errors
 /// Returns a description of the problem if the pattern is invalid.
-pub(super) fn compile(pattern: &str) -> Result<Regex, String> {
-    let build = |pattern: &str| {
-        RegexBuilder::new(pattern)
-            .size_limit(limits::PATTERN_COMPILED_BYTES_MAX)
-            .dfa_size_limit(limits::PATTERN_COMPILED_BYTES_MAX)
-            .build()
-            .map_err(|error| error.to_string())
-    };
+pub(super) fn compile(pattern: &str) -> Result<Pattern, String> {
     // Unbalanced parentheses could be valid between the anchors, and escape them.
-    build(pattern)?;
-    build(&format!("^(?:{pattern})$"))
+    PatternCost::of(pattern)?;
+    Pattern::compile(&format!("^(?:{pattern})$"), limits::PATTERN_COMPILED_BYTES_MAX)
+}
+
+/// Checks a new pattern. Its length and its cost are limited before it is compiled.
+pub(super) fn check(pattern: &str) -> Result<(), String> {
+    if pattern.len() > PATTERN_BYTES_MAX {
+        return Err(format!("must have at most {PATTERN_BYTES_MAX} bytes"));
+    }
+    if PatternCost::of(pattern)?.class_steps > limits::PATTERN_STEPS_MAX {
+        return Err("has too many large classes that ignore case".to_owned());
+    }
+    compile(pattern).map(drop)
 }
 
 /// The topics that consumer groups can read, at one metadata index.
@@ -52,12 +55,13 @@ impl Topics {
     }
 
     /// Returns the topics of a name or pattern, with their numbers of partitions.
-    pub(super) fn find(&self, selector: &Selector, patterns: &Patterns) -> BTreeMap<TopicId, u32> {
+    pub(super) fn find(&self, selector: &Selector) -> BTreeMap<TopicId, u32> {
         match selector {
             Selector::Name(name) => self.topics.get(name).copied().into_iter().collect(),
             Selector::Pattern(text) => {
                 // An invalid pattern was accepted by another version. It matches nothing.
-                let Some(regex) = patterns.get(text) else { return BTreeMap::new() };
+                // The compiled form is not kept, because it can have megabytes.
+                let Ok(regex) = compile(text) else { return BTreeMap::new() };
                 let matching = self.topics.iter().filter(|(name, _)| regex.is_match(name));
                 matching.map(|(_, topic)| *topic).collect()
             }
@@ -67,27 +71,6 @@ impl Topics {
     /// Whether both contain the same topics, regardless of the index.
     pub(super) fn is_same_as(&self, other: &Self) -> bool {
         self.topics == other.topics
-    }
-}
-
-/// The compiled patterns that are in use.
-#[derive(Debug, Default)]
-pub(super) struct Patterns {
-    compiled: Mutex<BTreeMap<Arc<str>, Option<Arc<Regex>>>>,
-}
-
-impl Patterns {
-    fn get(&self, pattern: &Arc<str>) -> Option<Arc<Regex>> {
-        if let Some(known) = lock(&self.compiled).get(pattern) {
-            return known.clone();
-        }
-        let regex = compile(pattern).ok().map(Arc::new);
-        let mut compiled = lock(&self.compiled);
-        if compiled.len() >= limits::PATTERNS_COMPILED_MAX {
-            compiled.clear();
-        }
-        compiled.insert(Arc::clone(pattern), regex.clone());
-        regex
     }
 }
 
@@ -128,6 +111,8 @@ mod tests {
     fn expensive_patterns_are_rejected() {
         assert!(compile("(").is_err());
         assert!(compile("(a{1000}){1000}").is_err());
+        let folded = |classes| check(&format!("(?i){}", r"[\s\S]".repeat(classes))).is_ok();
+        assert_eq!([4, 5].map(folded), [true, false]);
     }
 
     #[test]

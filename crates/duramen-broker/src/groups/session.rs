@@ -13,7 +13,6 @@ use duramen_group::{
 use duramen_types::{Term, Timestamp, TopicId, TopicPartition};
 use tokio::sync::watch;
 
-use super::check_pattern;
 use super::permissions::authorize_subscription;
 use super::shard::{Shard, Submitted};
 use crate::access::authorize::{Caller, Operation};
@@ -260,7 +259,7 @@ impl GroupSession {
             MemberAction::Subscribe(epoch, subscription) => {
                 authorize_subscription(&self.local, &self.caller, &subscription)?;
                 if let Some(pattern) = &subscription.pattern {
-                    check_pattern(pattern)?;
+                    self.shard.check_pattern(pattern).await?;
                 }
                 Action::Subscribe { member, epoch, subscription }
             }

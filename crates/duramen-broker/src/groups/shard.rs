@@ -183,7 +183,7 @@ pub(crate) struct Shard {
     pub(super) copy: Arc<ShardCopy>,
     lead: Mutex<Option<Lead>>,
     streams_made: AtomicU64,
-    /// Limits the threads that read large groups.
+    /// Limits the threads that read large groups or check patterns.
     readers: ComputeSlots,
     timing: Timing,
     /// How long a group without members and commits is kept.
@@ -373,6 +373,14 @@ impl Shard {
             Some(slot) => slot.run("group-inspect", work).await,
             None => work(),
         }
+    }
+
+    /// Checks a new pattern outside the async threads.
+    pub(super) async fn check_pattern(&self, pattern: &Arc<str>) -> Result<(), BrokerError> {
+        let pattern = Arc::clone(pattern);
+        let slot = self.readers.reserve().await;
+        let checked = slot.run("group-pattern", move || super::resolve::check(&pattern)).await;
+        checked.map_err(|rule| BrokerError::InvalidRequest { field: "pattern", rule })
     }
 
     /// Registers a member's stream and replaces an earlier one.
