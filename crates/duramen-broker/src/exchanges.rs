@@ -3,13 +3,14 @@
 mod backup;
 mod labelled;
 
+use std::collections::BTreeSet;
 use std::mem::discriminant;
 use std::sync::{Arc, Mutex};
 
 use duramen_boxed::boxed;
 use duramen_env::panics::lock;
 use duramen_metadata::{Command, Outcome};
-use duramen_topology::names::exchange_queue;
+use duramen_topology::names::{self, exchange_queue};
 use duramen_topology::{Change, Topology};
 use duramen_types::{FeatureLevel, MetadataIndex};
 
@@ -49,6 +50,34 @@ impl Exchanges {
             *cached = (state.applied(), state.labelled().topology());
         }
         Ok(read(&cached.1))
+    }
+
+    /// Returns the virtual hosts in which the caller may describe a queue or an exchange. Describe on
+    /// the cluster shows all.
+    ///
+    /// # Errors
+    /// [`BrokerError`] if the node is not ready.
+    pub fn visible_hosts(&self, session: &Session) -> Result<Vec<String>, BrokerError> {
+        let mut hosts: Vec<_> = self.read(|it| it.hosts().map(str::to_owned).collect())?;
+        if session.allows(Operation::Describe, Resource::Cluster) {
+            return Ok(hosts);
+        }
+        let mut exchanges: Vec<_> =
+            self.read(|all| all.exchanges().map(|it| it.declaration.name.clone()).collect())?;
+        let metadata = self.gate.local()?.metadata();
+        let mut queues: Vec<_> =
+            metadata.state().queues().iter().map(|it| it.name.clone()).collect();
+        // A permission for the prefix of a host shows it while it is empty.
+        for host in &hosts {
+            exchanges.push(names::full(host, "").into());
+            queues.push(names::full(host, "").into());
+        }
+        let is_visible = |queue: &str| session.allows(Operation::Describe, Resource::Queue(queue));
+        exchanges.retain(|it| is_visible(&exchange_queue(it)));
+        queues.retain(|it| is_visible(it));
+        let used: BTreeSet<_> = exchanges.iter().chain(&queues).map(|it| names::host(it)).collect();
+        hosts.retain(|it| used.contains(it.as_str()));
+        Ok(hosts)
     }
 
     /// Commits a change, and waits for a limited time until all reachable nodes route by it.

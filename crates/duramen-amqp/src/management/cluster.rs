@@ -91,11 +91,8 @@ impl Call {
     }
 
     pub(super) fn hosts(&self) -> Result<Vec<Value>, Failure> {
-        Ok(self
-            .node
-            .broker
-            .exchanges()
-            .read(|it| it.hosts().map(|name| json!({"name": name})).collect())?)
+        let hosts = self.node.broker.exchanges().visible_hosts(&self.request.session)?;
+        Ok(hosts.iter().map(|name| json!({"name": name})).collect())
     }
 
     pub(super) async fn create_host(&self, host: &str) -> Answer {

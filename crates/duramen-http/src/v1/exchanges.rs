@@ -59,10 +59,9 @@ struct BindingRow {
 }
 
 pub(super) async fn list(context: Context, query: ListQuery, _: Nothing) -> Reply<ExchangeList> {
-    let (mut all, virtual_hosts): (Vec<_>, _) = context
-        .broker
-        .exchanges()
-        .read(|it| (it.exchanges().cloned().collect(), it.hosts().map(str::to_owned).collect()))?;
+    let virtual_hosts = context.broker.exchanges().visible_hosts(&context.session)?;
+    let mut all: Vec<_> =
+        context.broker.exchanges().read(|it| it.exchanges().cloned().collect())?;
     let is_match = searcher(query.search.as_deref());
     all.retain(|it| {
         let name = &it.declaration.name;
