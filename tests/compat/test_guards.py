@@ -269,3 +269,38 @@ def test_idle_connections_on_all_ports_leave_the_reserve_of_files(tmp_path):
         servers.run("topic create wide --partitions 48", login="")
         assert open_files() < files - 64
         servers.run("topic describe wide", login="")
+
+
+def test_lists_show_only_the_virtual_hosts_that_a_user_may_use(node):
+    admin = node.api("admin")
+    for path in "vhosts/empty", "vhosts/hidden", "vhosts/used", "queues/used/jobs":
+        assert admin.open("PUT", f"/api/{path}").status == 201
+    node.json("user create visitor --out visitor.password")
+    visitor = node.api("visitor")
+
+    def hosts(api):
+        names = api.get("/v1/exchanges")["virtual_hosts"]
+        assert [it["name"] for it in json.load(api.open("GET", "/api/vhosts"))] == names
+        assert [it["name"] for it in json.load(api.open("GET", "/api/definitions"))["vhosts"]] == names
+        return names
+
+    assert hosts(visitor) == []
+    node.json("acl add --for visitor --allow read --queue amq.host.used.jobs")
+    node.json("acl add --for visitor --allow all --queue amq.host.empty. --prefixed")
+    assert hosts(visitor) == ["empty", "used"]
+    assert hosts(admin) == ["/", "empty", "hidden", "used"]
+
+
+def test_names_that_differ_in_backslashes_have_their_own_metrics(node):
+    node.create_topic("measured")
+    names = [r"a\b", r"a\\b", 'a"b', r"a\"b"]
+    for name in names:
+        node.run(f"group reset {name} --topic measured --to-offset 0")
+        node.run(f"queue create {name} --topic measured")
+    labels = [f"{kind}={json.dumps(name)}" for kind in ("group", "queue") for name in names]
+
+    def has_all():
+        page = node.page(1, "/metrics", node_dir="certs/node-1")[1]
+        return all(it in page for it in labels)
+
+    wait_for(has_all, labels)

@@ -131,6 +131,12 @@ pub(crate) fn partition(
     }
 }
 
+/// Escapes a name that a client has chosen. The exporter takes a backslash before another one, or
+/// before a quote, for an escape.
+pub(crate) fn label(name: &str) -> String {
+    name.replace('\\', r"\\")
+}
+
 /// Number of uncommitted records, by group, topic and partition.
 pub const GROUP_LAG_RECORDS: &str = "duramen_group_lag_records";
 /// Time since the first of them was appended, in seconds.
@@ -147,7 +153,7 @@ pub(crate) fn group_lag(
     millis: u64,
 ) {
     let labels = [
-        ("group", group.to_string()),
+        ("group", label(&group.to_string())),
         ("topic", topic.to_owned()),
         ("partition", partition.to_string()),
     ];

@@ -78,7 +78,8 @@ fn reported(local: &ServingNode) -> Vec<Labeled> {
     let topics = led.into_iter().filter_map(|id| Some((id, state.topic_by_id(id.topic)?)));
     let ledgers = topics.flat_map(|(id, topic)| {
         state.queues().of_topic(id.topic).map(move |(ledger, queue)| {
-            let (queue, topic) = (("queue", queue.name.clone()), ("topic", topic.name.clone()));
+            let queue = ("queue", metrics::label(&queue.name));
+            let topic = ("topic", topic.name.clone());
             (id, ledger, [queue, topic, ("partition", id.partition.to_string())])
         })
     });
