@@ -12,7 +12,7 @@ use duramen_types::QueueId;
 use futures::StreamExt as _;
 
 use crate::arguments::REJECT_TO_EXCHANGE;
-use crate::dead_letters::Cause;
+use crate::dead_letters::{Cause, DeadLetter};
 use crate::error::{Code, Failure, ignore_missing};
 use crate::format::as_integer;
 use crate::labels::{Declared, MESSAGE_TTL, OVERFLOW, topic_name};
@@ -112,9 +112,12 @@ impl Batch {
                 .map(|it| it.0)
                 .collect();
             if queue.label(OVERFLOW) == Some(REJECT_TO_EXCHANGE) {
-                let message =
-                    |index| Message::from_record(record(index), queue.local_name(), String::new);
-                let dead = excess.iter().map(|index| (message(*index), Cause::Overflow)).collect();
+                let dead = excess.iter().map(|index| DeadLetter {
+                    record: record(*index).clone(),
+                    id: String::new(),
+                    cause: Cause::Overflow,
+                });
+                let dead = dead.collect();
                 Box::pin(node.store_dead_letters(session, queue, dead)).await?;
             }
             rejected.extend(excess);

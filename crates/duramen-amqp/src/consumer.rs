@@ -49,7 +49,9 @@ pub(crate) struct Ended {
 #[derive(Debug)]
 pub(crate) struct Leased {
     pub(crate) lease: Lease,
-    pub(crate) message: Message,
+    /// Without its headers, which can take a hundred times the memory of their encoding.
+    message: Message,
+    properties: Result<Vec<u8>, Failure>,
 }
 
 /// The messages that one call has leased and that may be delivered.
@@ -237,8 +239,8 @@ impl Deliveries {
         method: impl Fn(&Message, u64, bool) -> Basic,
     ) -> Result<bool, Failure> {
         let (mut settlements, mut bytes) = (Vec::new(), 0);
-        for Leased { lease, message } in taken.messages {
-            let encoded = message.encode_properties().and_then(|properties| {
+        for Leased { lease, message, properties } in taken.messages {
+            let encoded = properties.and_then(|properties| {
                 let too_large =
                     || Code::PreconditionFailed.because("the properties exceed a frame");
                 (properties.len() <= limits::PROPERTIES_BYTES_MAX)
@@ -294,18 +296,23 @@ impl Node {
             let lease = Lease { queue: queue.clone(), topic, receipt, deadline };
             let mut message = lease.message(&delivery.record);
             match self.dead_letter_cause(queue, delivery, &message) {
-                Some(cause) => dead.push((Leased { lease, message }, cause)),
+                Some(cause) => {
+                    let letter = lease.dead_letter(&delivery.record, cause);
+                    dead.push((lease, letter));
+                }
                 None => {
                     if queue.has(DELIVERY_LIMIT) && delivery.attempt > 1 {
                         let failures = AMQPValue::LongLongInt(i64::from(delivery.attempt) - 1);
                         message.set_header("x-delivery-count", failures);
                     }
-                    messages.push(Leased { lease, message });
+                    let properties = message.encode_properties();
+                    message.headers = None;
+                    messages.push(Leased { lease, message, properties });
                 }
             }
         }
         // No channel extends these leases yet, and storing dead letters can take long.
-        let dead_leases: Vec<_> = dead.iter().map(|(it, _)| it.lease.clone()).collect();
+        let dead_leases: Vec<_> = dead.iter().map(|(lease, _)| lease.clone()).collect();
         let leases = || messages.iter().map(|it| &it.lease).chain(&dead_leases).cloned().collect();
         let ended = tokio::select! {
             biased;

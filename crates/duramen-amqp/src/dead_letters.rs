@@ -14,18 +14,18 @@ use duramen_auth::Proof;
 use duramen_broker::{
     BrokerError, MessageId, Operation, PeekRequest, PlainRecord, Resource, Session,
 };
+use duramen_net::{Account, Charge};
 use duramen_queue::{Delivery, Outcome};
 use duramen_topology::names;
 use duramen_types::Timestamp;
 
 use crate::batch::Batch;
-use crate::consumer::Leased;
 use crate::deliveries::Lease;
 use crate::error::{Code, Failure};
 use crate::expiry::polled::expiry;
-use crate::format::{as_integer, as_text, short, table, text_value};
+use crate::format::{as_integer, as_text, nested_memory, short, table, text_value};
 use crate::labels::{DEAD_EXCHANGE, DEAD_ROUTING_KEY, DELIVERY_LIMIT, Declared};
-use crate::message::Message;
+use crate::message::{Message, encoded_properties};
 use crate::meter::Meter;
 use crate::node::{Node, with_retries};
 
@@ -51,12 +51,27 @@ impl Cause {
     }
 }
 
+/// A message that leaves its queue. It waits as a record, because its decoded headers can take a
+/// hundred times the memory.
+pub(crate) struct DeadLetter {
+    pub(crate) record: PlainRecord,
+    /// For a record of another protocol that has no message id.
+    pub(crate) id: String,
+    pub(crate) cause: Cause,
+}
+
 impl Lease {
     /// Converts the leased record.
     pub(crate) fn message(&self, record: &PlainRecord) -> Message {
-        let id =
-            || format!("{}/{}/{}", self.topic, self.receipt.partition.partition, record.offset);
-        Message::from_record(record, self.queue.local_name(), id)
+        Message::from_record(record, self.queue.local_name(), || self.message_id(record))
+    }
+
+    pub(crate) fn dead_letter(&self, record: &PlainRecord, cause: Cause) -> DeadLetter {
+        DeadLetter { record: record.clone(), id: self.message_id(record), cause }
+    }
+
+    fn message_id(&self, record: &PlainRecord) -> String {
+        format!("{}/{}/{}", self.topic, self.receipt.partition.partition, record.offset)
     }
 }
 
@@ -107,7 +122,7 @@ impl Node {
         self.store_dead_letters(
             session,
             queue,
-            vec![(lease.message(&found.record), Cause::Rejected)],
+            vec![lease.dead_letter(&found.record, Cause::Rejected)],
         )
         .await
     }
@@ -117,10 +132,9 @@ impl Node {
         self: &Arc<Self>,
         session: &Session,
         queue: &Declared,
-        dead: Vec<(Leased, Cause)>,
+        dead: Vec<(Lease, DeadLetter)>,
     ) -> Result<(), Failure> {
-        let (leases, messages): (Vec<_>, _) =
-            dead.into_iter().map(|(it, cause)| (it.lease, (it.message, cause))).unzip();
+        let (leases, messages): (Vec<_>, _) = dead.into_iter().unzip();
         if let Some(first) = leases.first().filter(|_| queue.is_polled()) {
             self.await_earlier_expired(first).await;
         }
@@ -135,17 +149,19 @@ impl Node {
         self: &Arc<Self>,
         session: &Session,
         queue: &Declared,
-        messages: Vec<(Message, Cause)>,
+        messages: Vec<DeadLetter>,
     ) -> Result<(), Failure> {
         let exchange = queue.label(DEAD_EXCHANGE).filter(|_| !messages.is_empty());
         let Some(exchange) = exchange else { return Ok(()) };
         let owner = self.dead_letter_owner(queue);
         let is_node = matches!(session.identity().proof, Proof::Node(_));
         let writer = owner.as_ref().filter(|_| is_node).unwrap_or(session);
-        let is_rejected = messages.iter().all(|(_, cause)| *cause == Cause::Rejected);
+        let is_rejected = messages.iter().all(|it| it.cause == Cause::Rejected);
         let payer = owner.as_ref().filter(|_| !is_rejected).unwrap_or(session);
         let (mut batch, mut meter) = (Batch::default(), Meter::new(self, payer));
-        for (mut message, cause) in messages {
+        for DeadLetter { record, id, cause } in messages {
+            let _charge = self.pay_for_decoding(&record, &mut meter).await?;
+            let mut message = Message::from_record(&record, queue.local_name(), || id.clone());
             message.make_routable();
             record_death(&mut message, queue.local_name(), cause, self.env.clock.now());
             exchange.clone_into(&mut message.exchange);
@@ -167,6 +183,22 @@ impl Node {
             self.authorize_owner(owner, queue, &batch)?;
         }
         batch.store(self, writer, &|| {}).await.into_values().next().map_or(Ok(()), Err)
+    }
+
+    /// Returns the charge for the decoded properties of a record, unless they are small.
+    async fn pay_for_decoding(
+        &self,
+        record: &PlainRecord,
+        meter: &mut Meter<'_>,
+    ) -> Result<Option<Charge>, BrokerError> {
+        let properties = encoded_properties(record).unwrap_or_default();
+        let bytes = nested_memory(properties);
+        if bytes <= duramen_net::limits::UNCOUNTED_BYTES {
+            return Ok(None);
+        }
+        meter.spend(properties.len()).await;
+        let charge = Account::open(self.broker.client_memory()).take_now(bytes);
+        charge.map(Some).ok_or(BrokerError::Overloaded)
     }
 
     fn authorize_owner(

@@ -20,11 +20,10 @@ use duramen_types::QueueId;
 use futures::future::{BoxFuture, select_all};
 use tokio::time::sleep;
 
-use crate::dead_letters::Cause;
+use crate::dead_letters::{Cause, DeadLetter};
 use crate::error::{Code, Failure};
 use crate::labels::{BURIES, DEAD_EXCHANGE, Declared};
 use crate::limits;
-use crate::message::Message;
 use crate::node::{Node, with_retries};
 
 /// The tasks that dead-letter the expired messages of queues, even if they have no consumer.
@@ -126,9 +125,8 @@ impl Node {
                 } else {
                     Cause::Expired
                 };
-                let id =
-                    || format!("{}/{}/{}", source.topic, source.id.partition, it.record.offset);
-                (Message::from_record(&it.record, queue.local_name(), id), cause)
+                let id = format!("{}/{}/{}", source.topic, source.id.partition, it.record.offset);
+                DeadLetter { record: it.record.clone(), id, cause }
             });
             let messages = messages.collect();
             self.store_dead_letters(session, queue, messages).await?;

@@ -135,6 +135,19 @@ pub(crate) fn decode_properties(bytes: &[u8]) -> Result<BasicProperties, Failure
     }
 }
 
+/// Returns an upper bound of the memory for the tables, arrays and empty values in a payload, which
+/// take up to a hundred times their size. It counts all bytes that look like their tags. The length
+/// after a tag starts with a zero, and a nested table has at least six bytes.
+pub(crate) fn nested_memory(payload: &[u8]) -> usize {
+    let parts = payload.windows(2).map(|pair| match pair {
+        [b'F', 0] => limits::TABLE_BYTES,
+        [b'A', 0] => 2 * limits::VALUE_BYTES,
+        [_, b'V'] => limits::VALUE_BYTES,
+        _ => 0,
+    });
+    parts.sum::<usize>().min(payload.len() * limits::TABLE_BYTES / 6)
+}
+
 pub(crate) fn decode_table(bytes: &[u8]) -> Option<FieldTable> {
     parse_field_table(bytes).ok().map(|(_, table)| table)
 }

@@ -41,6 +41,17 @@ pub(crate) struct Peer {
     pub(crate) accepts_blocked: bool,
 }
 
+impl Peer {
+    fn new(address: SocketAddr, said: &FieldTable) -> Self {
+        Self {
+            address: Some(address),
+            name: said.inner().get("connection_name").and_then(as_text).map(str::to_owned),
+            accepts_cancel: has_capability(said, "consumer_cancel_notify"),
+            accepts_blocked: has_capability(said, "connection.blocked"),
+        }
+    }
+}
+
 /// Returns `None` if the client speaks another protocol. It is then told the supported version.
 pub(crate) async fn run(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
@@ -55,7 +66,9 @@ pub(crate) async fn run(
         return write(stream, &PROTOCOL_HEADER).await.map(|()| None);
     }
     send(stream, start(remote)).await?;
-    let Method::StartOk(login) = receive(stream).await? else { return Err(out_of_order()) };
+    let Method::StartOk(mut login) = receive(stream).await? else { return Err(out_of_order()) };
+    // The decoded table can have megabytes, so it must not wait for the login.
+    let peer = Peer::new(address, &std::mem::take(&mut login.client_properties));
     wait_until_ready(broker).await?;
     let session = Box::pin(log_in(broker, remote, &login)).await?;
     let (channel_max, frame_max) = (limits::CHANNELS_MAX, limits::FRAME_BYTES_MAX);
@@ -76,13 +89,6 @@ pub(crate) async fn run(
     }
     send(stream, Method::OpenOk(OpenOk {})).await?;
     let heartbeat = (tuned.heartbeat > 0).then(|| Duration::from_secs(tuned.heartbeat.into()));
-    let said = &login.client_properties;
-    let peer = Peer {
-        address: Some(address),
-        name: said.inner().get("connection_name").and_then(as_text).map(str::to_owned),
-        accepts_cancel: has_capability(said, "consumer_cancel_notify"),
-        accepts_blocked: has_capability(said, "connection.blocked"),
-    };
     Ok(Some(Agreement { session, frame_bytes, heartbeat, host: host.to_owned(), peer }))
 }
 

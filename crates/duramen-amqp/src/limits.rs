@@ -38,6 +38,12 @@ pub(crate) const COMMAND_BYTES: usize = 256;
 /// Memory per byte of encoded properties, once they are the headers of a record.
 pub(crate) const PROPERTY_BYTES_FACTOR: usize = 16;
 
+/// Memory of a decoded value of a table, in a list that may be half empty.
+pub(crate) const VALUE_BYTES: usize = 64;
+
+/// Memory of a decoded table with one entry. It has room for eleven.
+pub(crate) const TABLE_BYTES: usize = 660;
+
 /// Unsent output above which a connection produces no more.
 pub(crate) const OUTPUT_BYTES: usize = 256 << 10;
 

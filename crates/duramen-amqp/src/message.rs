@@ -228,11 +228,14 @@ impl Message {
     }
 }
 
-/// Decodes the header `amqp-properties`, which any producer can set.
-pub(crate) fn stored_properties(record: &PlainRecord) -> Option<BasicProperties> {
+/// Returns the header `amqp-properties`, which any producer can set, unless it is too large.
+pub(crate) fn encoded_properties(record: &PlainRecord) -> Option<&[u8]> {
     let bytes = record.header(PROPERTIES)?;
-    let is_small = bytes.len() <= 2 * limits::FRAME_BYTES_MAX as usize;
-    is_small.then(|| decode_properties(bytes).ok())?
+    (bytes.len() <= 2 * limits::FRAME_BYTES_MAX as usize).then_some(&bytes[..])
+}
+
+pub(crate) fn stored_properties(record: &PlainRecord) -> Option<BasicProperties> {
+    decode_properties(encoded_properties(record)?).ok()
 }
 
 fn is_plain(name: &str) -> bool {

@@ -10,7 +10,7 @@ use tokio::io::AsyncRead;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::error::{Code, Failure};
-use crate::format::{self, Head, Kind, method_id, split_header};
+use crate::format::{self, Head, Kind, method_id, nested_memory, split_header};
 use crate::intake::{Intake, Share};
 use crate::limits;
 
@@ -116,6 +116,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         let (mut share, mut method) = (self.intake.share(), Vec::new());
         share.grow(limits::COMMAND_BYTES + head.size * MEMORY_PER_BYTE).await?;
         self.read_payload(head, &mut method).await?;
+        share.grow(nested_memory(&method)).await?;
         Ok(Command { method, header: Vec::new(), body: Bytes::new(), share })
     }
 
@@ -129,6 +130,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
             (Kind::Header, None) => {
                 share.grow(head.size * limits::PROPERTY_BYTES_FACTOR).await?;
                 self.read_payload(head, header).await?;
+                share.grow(nested_memory(header)).await?;
                 let (size, _) = split_header(header)?;
                 Some((size, size))
             }
@@ -211,6 +213,20 @@ mod tests {
         let bytes =
             [1, 2, 3, 4, 5].map(|channel| split(channel, limits::BODY_BYTES_MAX).0).concat();
         assert_eq!(reader(&bytes[..]).next().await.unwrap_err().code, Code::ResourceError);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn nested_tables_are_charged_with_their_decoded_size() {
+        let tables = b"\0F\0\0\0\x02\0V".repeat(1_000);
+        let mut bytes = Vec::new();
+        put_frame(&mut bytes, Kind::Method, 1, &[b"\0\x32\0\x0a", &tables]);
+        put_frame(&mut bytes, Kind::Method, 1, &[b"\0\x3c\0\x28\0\0\0\x01q\0"]);
+        let content = Content { properties: &tables, body: &[] };
+        put_content(&mut bytes, 1, content, limits::FRAME_BYTES_MAX);
+        let mut reader = reader(&bytes[..]);
+        for _ in 0..2 {
+            assert!(reader.next().await.unwrap().1.share.bytes() > 1_000 * limits::TABLE_BYTES);
+        }
     }
 
     #[tokio::test(start_paused = true)]
