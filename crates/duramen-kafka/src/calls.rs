@@ -22,6 +22,7 @@ use std::collections::BTreeSet;
 
 use duramen_broker::Isolation;
 use duramen_env::Rope;
+use duramen_net::{Account, Charge};
 use duramen_types::{NodeId, Term};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -52,6 +53,7 @@ pub(crate) fn answer<'a>(
         ($function:path) => {{
             async move {
                 let request = Wire::read(&mut message)?;
+                let _charge = charge_answers(context, &message).await?;
                 let mut answer = $function(context, header, request).await;
                 answer.throttle_time_ms = throttle::delay_ms(context, api);
                 Answer::Ok(Some(response(header, api, &answer)))
@@ -118,9 +120,17 @@ pub(crate) fn answer<'a>(
     }
 }
 
+/// Waits for the memory to answer the elements of a request that was read.
+async fn charge_answers(context: &Context, message: &Reader) -> Result<Option<Charge>, Rejected> {
+    let Some(bytes) = message.answer_bytes()? else { return Ok(None) };
+    Ok(Some(Account::open(context.broker.client_memory()).take(bytes, bytes).await))
+}
+
 async fn answer_fetch(context: &Context, header: &RequestHeader, mut message: Reader) -> Answer {
-    let (mut answer, fault) =
-        fetch::fetch(context, header.version, Wire::read(&mut message)?).await;
+    let request = Wire::read(&mut message)?;
+    // The charge of a fetch already covers its partitions, so only the limit applies.
+    message.answer_bytes()?;
+    let (mut answer, fault) = fetch::fetch(context, header.version, request).await;
     answer.throttle_time_ms = throttle::delay_ms(context, Api::Fetch);
     fault.happen().await?;
     Ok(Some(response(header, Api::Fetch, &answer)))

@@ -30,6 +30,16 @@ pub(crate) const ELEMENT_BYTES_MIN: usize = 16 << 10;
 /// than 10.
 pub(crate) const ELEMENT_BYTES_PER_BYTE: usize = 16;
 
+/// Memory for answering one list element: its result, its error's text and their encoding.
+pub(crate) const ANSWER_BYTES_PER_ELEMENT: usize = 256;
+
+/// Maximum memory for answering all elements of a request. It is enough for the 100,000 partitions
+/// of the largest group, with the longest names.
+pub(crate) const ANSWER_BYTES_MAX: usize = 64 << 20;
+
+/// Less such memory is not charged, so that usual requests never wait for slow consumers.
+pub(crate) const UNCOUNTED_ANSWER_BYTES: usize = 1 << 20;
+
 /// Maximum length of the name of an assignor or of a kind of group. All replicas of the coordinator
 /// store these names.
 pub(crate) const PROTOCOL_NAME_BYTES_MAX: usize = 249;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use duramen_auth::{Operation, Resource};
 use duramen_broker::{BrokerError, TopicDescription};
 use duramen_types::{MetadataIndex, NodeId, PartitionId};
+use tokio::task::coop::consume_budget;
 
 use super::metadata::broker;
 use super::{node_id, operations, places};
@@ -157,6 +158,7 @@ pub(super) async fn elect_leaders(
     for TopicPartitions { topic, partitions } in asked {
         let mut partition_result = Vec::with_capacity(partitions.len());
         for partition_id in partitions {
+            consume_budget().await;
             let partition = PartitionId::new(u32::try_from(partition_id).unwrap_or(u32::MAX));
             let elected = match request.election_type {
                 UNCLEAN => Ok(false),
@@ -197,6 +199,7 @@ pub(super) async fn alter_partition_reassignments(
     for ReassignableTopic { name, partitions: asked } in request.topics {
         let mut partitions = Vec::with_capacity(asked.len());
         for ReassignablePartition { partition_index, replicas } in asked {
+            consume_budget().await;
             // A negative number maps to a partition or node that does not exist.
             let partition = PartitionId::new(u32::try_from(partition_index).unwrap_or(u32::MAX));
             let node = |id: i32| NodeId::new(u64::try_from(id).unwrap_or(u64::MAX));

@@ -6,6 +6,7 @@ use duramen_auth::{Operation, Resource};
 use duramen_broker::{BrokerError, TopicDescription};
 use duramen_metadata::TopicEdit;
 use duramen_types::label;
+use tokio::task::coop::consume_budget;
 
 use super::{distinct, node_id, share};
 use crate::address::address_of;
@@ -82,6 +83,7 @@ pub(super) async fn describe_configs(
     let mut results = Vec::with_capacity(resources.len());
     let mut groups = 0;
     for resource in resources {
+        consume_budget().await;
         groups += usize::from(resource.resource_type == GROUP);
         let found = if resource.resource_type == GROUP && groups > limits::CONFIG_GROUPS_MAX {
             Err((code::INVALID_REQUEST, "describe fewer groups in one request".to_owned()))
@@ -245,6 +247,7 @@ pub(super) async fn alter_configs(
 ) -> AlterConfigsResponse {
     let mut responses = Vec::with_capacity(request.resources.len());
     for AlterConfigsResource { resource_type, resource_name, configs } in request.resources {
+        consume_budget().await;
         // All other settings are reset.
         let plan = |now: &[Setting]| {
             let set = configs.into_iter().filter_map(|it| Some((it.name, it.value?)));
@@ -267,6 +270,7 @@ pub(super) async fn incremental_alter_configs(
 ) -> IncrementalAlterConfigsResponse {
     let mut responses = Vec::with_capacity(request.resources.len());
     for IncrementalResource { resource_type, resource_name, configs } in request.resources {
+        consume_budget().await;
         if resource_type == NODE && configs.iter().all(is_ignored_for_a_node) {
             // A node's settings cannot be changed, so there is nothing to reset. Tools that move
             // partitions reset settings that they have never set.

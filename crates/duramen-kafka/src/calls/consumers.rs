@@ -14,6 +14,7 @@ use duramen_group::{
     Subscription,
 };
 use duramen_types::{PartitionId, TopicId, TopicPartition};
+use tokio::task::coop::consume_budget;
 
 use super::members::{client_name, instance_id, new_id};
 use super::{distinct, operations};
@@ -160,6 +161,7 @@ pub(super) async fn describe(
     let group_ids = distinct(request.group_ids, String::clone);
     let mut groups = Vec::with_capacity(group_ids.len());
     for group_id in group_ids {
+        consume_budget().await;
         let found = match GroupName::new(&group_id) {
             Some(group) => {
                 context.broker.groups().describe_consumer(&context.session(), &group).await

@@ -11,6 +11,7 @@ use duramen_group::{
     CommittedOffset, GroupName, InstanceId, MemberId, OffsetCommit, Phase, Refusal,
 };
 use duramen_types::{Offset, PartitionId, TopicId, TopicPartition};
+use tokio::task::coop::consume_budget;
 
 use super::{consumers, distinct, epoch, operations, share, term};
 use crate::consumer;
@@ -133,6 +134,7 @@ pub(super) async fn offset_fetch(
     let asked = distinct(request.groups, |it| it.group_id.clone());
     let mut groups = Vec::with_capacity(asked.len());
     for OffsetFetchRequestGroup { group_id, topics, .. } in asked {
+        consume_budget().await;
         groups.push(fetch_offsets(context, group_id, topics, request.require_stable).await);
     }
     OffsetFetchResponse { groups, ..Default::default() }
@@ -337,6 +339,7 @@ pub(super) async fn describe_groups(
     let group_ids = distinct(request.groups, String::clone);
     let mut groups = Vec::with_capacity(group_ids.len());
     for group_id in group_ids {
+        consume_budget().await;
         let found = match GroupName::new(&group_id) {
             Some(group) => {
                 context.broker.groups().describe_classic(&context.session(), &group).await
@@ -421,6 +424,7 @@ pub(super) async fn delete_groups(
 ) -> DeleteGroupsResponse {
     let mut results = Vec::with_capacity(request.groups_names.len());
     for group_id in distinct(request.groups_names, String::clone) {
+        consume_budget().await;
         let error_code = match GroupName::new(&group_id) {
             None => code::INVALID_GROUP_ID,
             Some(group) => match delete_group(context, &group).await {

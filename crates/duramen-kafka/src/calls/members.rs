@@ -14,6 +14,7 @@ use duramen_group::{
 };
 use duramen_metadata::PlanError;
 use duramen_transaction::TransactionalId;
+use tokio::task::coop::consume_budget;
 
 use super::node_id;
 use crate::address::{address_of, split_address};
@@ -41,6 +42,7 @@ pub(super) async fn find_coordinator(
     let keys = if is_batched { request.coordinator_keys } else { vec![request.key] };
     let mut coordinators = Vec::with_capacity(keys.len());
     for key in keys {
+        consume_budget().await;
         coordinators.push(coordinator(context, key, request.key_type).await);
     }
     if is_batched {

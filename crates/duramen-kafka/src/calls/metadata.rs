@@ -5,6 +5,7 @@ use duramen_broker::{BrokerError, PartitionRoute, TopicRoutes};
 use duramen_metadata::{Node, TopicRequest as NewTopic, is_topic_name};
 use duramen_net::Side;
 use duramen_types::{NodeId, TopicId};
+use tokio::task::coop::consume_budget;
 
 use super::{distinct, epoch, node_id, operations};
 use crate::address::{address_of, split_address};
@@ -79,6 +80,7 @@ async fn find(
         return found;
     }
     for ((name, id), routes) in asked.iter().zip(&mut found) {
+        consume_budget().await;
         if !matches!(routes, Err(BrokerError::UnknownTopic { .. })) || !id.is_nil() {
             continue;
         }

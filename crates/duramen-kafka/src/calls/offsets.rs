@@ -2,6 +2,7 @@
 
 use duramen_broker::{BrokerError, Call, ListedOffset, OffsetReader, PartitionName, Position};
 use duramen_types::{MetadataIndex, Offset, PartitionId, Timestamp, TopicId};
+use tokio::task::coop::consume_budget;
 
 use super::{epoch, isolation, term};
 use crate::context::Context;
@@ -29,6 +30,7 @@ pub(super) async fn list_offsets(
     for ListOffsetsTopic { name, partitions: asked } in request.topics {
         let mut partitions = Vec::with_capacity(asked.len());
         for asked in asked {
+            consume_budget().await;
             partitions.push(list_offset(context, &name, &asked, request.isolation_level).await);
         }
         topics.push(ListOffsetsTopicResponse { name, partitions });
@@ -121,6 +123,7 @@ pub(super) async fn offset_for_leader_epoch(
     for OffsetForLeaderTopic { topic, partitions: asked } in request.topics {
         let mut partitions = Vec::with_capacity(asked.len());
         for asked in asked {
+            consume_budget().await;
             partitions.push(epoch_end(context, &topic, &asked).await);
         }
         topics.push(OffsetForLeaderTopicResult { topic, partitions });
@@ -160,6 +163,7 @@ pub(super) async fn delete_records(
     for DeleteRecordsTopic { name, partitions: asked } in request.topics {
         let mut partitions = Vec::with_capacity(asked.len());
         for DeleteRecordsPartition { partition_index, offset } in asked {
+            consume_budget().await;
             let partition = partition_name(&name, partition_index);
             // -1 stands for the high watermark.
             let before = match offset {

@@ -15,11 +15,12 @@ use duramen_broker::{
     BrokerError, Call, ProducePayload, ProduceRequest as Request, Produced, Queued,
 };
 use duramen_metadata::Node;
-use duramen_net::Side;
+use duramen_net::{Account, Side};
 use duramen_transaction::TransactionalId;
 use duramen_types::{MetadataIndex, PartitionId, Term, TopicId};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
+use tokio::task::coop::consume_budget;
 use tokio::time::Instant;
 
 use super::{Answer, epoch, node_id, transactions};
@@ -29,7 +30,7 @@ use crate::context::Context;
 use crate::error::{Rejected, code, topic_code};
 use crate::faults::{self, ResponseFault};
 use crate::format::signed;
-use crate::format::{Reader, RequestHeader, Wire as _, response};
+use crate::format::{DecodeError, Reader, RequestHeader, Wire as _, response};
 use crate::messages::*;
 use crate::{limits, throttle};
 
@@ -50,11 +51,20 @@ pub(crate) async fn start(
     mut message: Reader,
 ) -> Result<BoxFuture<'static, Answer>, Rejected> {
     let request = ProduceRequest::read(&mut message)?;
+    let mut charge = None;
+    if let Some(bytes) = message.answer_bytes()? {
+        // A wait could depend on the connection's earlier requests, which are answered later.
+        let account = Account::open(context.broker.client_memory());
+        charge = Some(account.take_now(bytes).ok_or(DecodeError::TooCostly)?);
+    }
     // A large batch is stored without a copy if nothing else refers to its buffer.
     drop(message);
     let mut storing = Storing::new(context, header, &request);
     storing.queue_all(request.topic_data).await;
-    Ok(storing.answer())
+    Ok(match charge {
+        Some(charge) => storing.answer().inspect(move |_| drop(charge)).boxed(),
+        None => storing.answer(),
+    })
 }
 
 /// A request whose batches are being queued.
@@ -101,6 +111,7 @@ impl<'a> Storing<'a> {
         for TopicProduceData { name, topic_id, partition_data } in topics {
             let mut queued = Vec::with_capacity(partition_data.len());
             for PartitionProduceData { index, records } in partition_data {
+                consume_budget().await;
                 let outcome = match (self.refused, joined.next()) {
                     (Some((code, reason)), _) => Err(Failure::Other(code, reason)),
                     (None, Some(Err(error))) => Err(Failure::Broker(error)),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use duramen_auth::{Change, Operation, QuotaEntity, QuotaKind, Selector};
+use tokio::task::coop::consume_budget;
 
 use super::Table;
 use crate::context::Context;
@@ -89,6 +90,7 @@ pub(super) async fn alter(
 ) -> AlterClientQuotasResponse {
     let mut entries = Vec::with_capacity(request.entries.len());
     for entry in request.entries {
+        consume_budget().await;
         let (error_code, error_message) =
             error_fields(&alter_entity(context, &entry, request.validate_only).await);
         entries.push(AlteredQuotas { error_code, error_message, entity: entry.entity });

@@ -7,6 +7,7 @@ use duramen_broker::{BrokerError, TopicDescription};
 use duramen_metadata::{PartitionsRequest, TopicRequest as NewTopic};
 use duramen_types::{NodeId, TopicId};
 use futures::future::join_all;
+use tokio::task::coop::consume_budget;
 
 use super::configs::described_settings;
 use crate::context::Context;
@@ -30,6 +31,7 @@ pub(super) async fn create_topics(
 ) -> CreateTopicsResponse {
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
+        consume_budget().await;
         let name = topic.name.clone();
         let created = create(context, topic, request.validate_only).await;
         let answer = CreatableTopicResult { name, ..Default::default() };
@@ -107,6 +109,7 @@ pub(super) async fn delete_topics(
     let asked = by_name.chain(request.topics.into_iter().map(|it| (it.name, it.topic_id)));
     let mut responses = Vec::new();
     for (name, id) in asked {
+        consume_budget().await;
         responses.push(delete(context, name, id).await);
     }
     DeleteTopicsResponse { responses, ..Default::default() }
@@ -145,6 +148,7 @@ pub(super) async fn create_partitions(
 ) -> CreatePartitionsResponse {
     let mut results = BTreeMap::new();
     for CreatePartitionsTopic { name, count, assignments } in request.topics {
+        consume_budget().await;
         let more = PartitionsRequest {
             name: name.clone(),
             total: u32::try_from(count).unwrap_or(0),

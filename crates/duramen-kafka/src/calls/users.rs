@@ -6,6 +6,7 @@ use duramen_auth::scram::{Mechanism, Verifier};
 use duramen_auth::{Access, AccessError, Change, Operation, User, check_user_name};
 use duramen_broker::BrokerError;
 use duramen_metadata::Refusal;
+use tokio::task::coop::consume_budget;
 
 use super::Table;
 use crate::context::Context;
@@ -81,6 +82,7 @@ pub(super) async fn alter(
     }
     let mut results = Vec::with_capacity(users.len());
     for (name, edits) in users {
+        consume_budget().await;
         let (error_code, error_message) = error_fields(&alter_user(context, name, edits).await);
         results.push(AlteredUser { user: name.to_owned(), error_code, error_message });
     }

@@ -23,6 +23,9 @@ pub(crate) enum DecodeError {
     /// The lists would take more memory than the size of the message justifies.
     #[error("the message has too many list elements for its size")]
     TooManyElements,
+    /// The answers to the elements exceed their limit or the free memory.
+    #[error("the answers to the request's list elements need too much memory")]
+    TooCostly,
     /// A response belongs to another request.
     #[error("the response belongs to another request")]
     Mismatch,
@@ -36,6 +39,10 @@ pub(crate) struct Reader {
     is_flexible: bool,
     /// Memory that is left for list elements.
     room: usize,
+    /// The length of the last string. The error of each element in the next list may repeat it.
+    name_bytes: usize,
+    /// The memory for answering the elements that were read.
+    answer_bytes: usize,
 }
 
 impl Reader {
@@ -43,7 +50,7 @@ impl Reader {
     pub(crate) fn new(bytes: Bytes, version: i16, is_flexible: bool) -> Self {
         let room = bytes.len().saturating_mul(limits::ELEMENT_BYTES_PER_BYTE);
         let room = (room + limits::ELEMENT_BYTES_MIN).min(limits::ELEMENT_BYTES_MAX);
-        Self { rest: bytes, version, is_flexible, room }
+        Self { rest: bytes, version, is_flexible, room, name_bytes: 0, answer_bytes: 0 }
     }
 
     /// The maximum memory of the decoded message in bytes, without a small constant part.
@@ -51,9 +58,21 @@ impl Reader {
         self.rest.len() + self.room.saturating_sub(limits::ELEMENT_BYTES_MIN)
     }
 
+    /// Returns the memory to charge for answering a request that was read, unless it is little.
+    pub(crate) const fn answer_bytes(&self) -> Result<Option<usize>, DecodeError> {
+        if self.answer_bytes > limits::ANSWER_BYTES_MAX {
+            return Err(DecodeError::TooCostly);
+        }
+        Ok(if self.answer_bytes > limits::UNCOUNTED_ANSWER_BYTES {
+            Some(self.answer_bytes)
+        } else {
+            None
+        })
+    }
+
     /// Continues with another version.
     pub(crate) fn of_version(self, version: i16, is_flexible: bool) -> Self {
-        Self { version, is_flexible, ..self }
+        Self { version, is_flexible, name_bytes: 0, ..self }
     }
 
     /// The version of the message.
@@ -116,6 +135,7 @@ impl Reader {
         let Some(length) = length else { return Ok(None) };
         let text = self.take(usize::try_from(length).map_err(|_| DecodeError::Length)?)?;
         let text = std::str::from_utf8(&text).map_err(|_| DecodeError::Text)?;
+        self.name_bytes = text.len();
         Ok(Some(text.to_owned()))
     }
 
@@ -133,6 +153,8 @@ impl Reader {
         let count = usize::try_from(count).map_err(|_| DecodeError::Length)?;
         let bytes = count.saturating_mul(size_of::<T>());
         self.room = self.room.checked_sub(bytes).ok_or(DecodeError::TooManyElements)?;
+        let each = limits::ANSWER_BYTES_PER_ELEMENT + std::mem::take(&mut self.name_bytes);
+        self.answer_bytes = self.answer_bytes.saturating_add(count.saturating_mul(each));
         let mut list = Vec::with_capacity(count);
         for _ in 0..count {
             list.push(T::read(self)?);

@@ -217,6 +217,21 @@ fn length_fields_allocate_no_more_than_the_message_justifies() {
 }
 
 #[test]
+fn elements_of_a_request_count_with_the_name_before_them() {
+    use crate::limits::{ANSWER_BYTES_MAX, ANSWER_BYTES_PER_ELEMENT};
+    let name = "n".repeat(ANSWER_BYTES_PER_ELEMENT);
+    let most = ANSWER_BYTES_MAX / (2 * name.len());
+    let answers = [1, most, most + 1].map(|count| {
+        let bytes = [encoded(&name, 0, true), encoded(&vec![0_i32; count], 0, true)].concat();
+        let mut from = Reader::new(bytes.into(), 0, true);
+        String::read(&mut from).unwrap();
+        Vec::<i32>::read(&mut from).unwrap();
+        from.answer_bytes()
+    });
+    assert_eq!(answers, [Ok(None), Ok(Some(ANSWER_BYTES_MAX)), Err(DecodeError::TooCostly)]);
+}
+
+#[test]
 fn unknown_tagged_fields_and_trailing_bytes_are_skipped() {
     let mut bytes = BytesMut::from(&encoded(&HeartbeatRequest::default(), 4, true)[..]);
     assert_eq!(bytes.last(), Some(&0), "the number of tagged fields");

@@ -6,6 +6,7 @@ use duramen_group::{GroupName, Refusal};
 use duramen_metadata::Settings;
 use duramen_queue::keys::{self, Retry};
 use duramen_queue::{QueueError, Summary};
+use tokio::task::coop::consume_budget;
 
 use super::members::{has_members, state_name};
 use super::{by_topic, create_or_alter, failure};
@@ -79,6 +80,7 @@ pub(crate) async fn describe_offsets(
 ) -> DescribeShareGroupOffsetsResponse {
     let (mut groups, mut room) = (Vec::new(), limits::SHARE_DESCRIBED_PARTITIONS_MAX);
     for asked in distinct(request.groups, |it| it.group_id.clone()) {
+        consume_budget().await;
         let found = find_offsets(context, &asked, &mut room).await;
         let answer = ShareOffsetsGroup { group_id: asked.group_id, ..Default::default() };
         groups.push(match found {

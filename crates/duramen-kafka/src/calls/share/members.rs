@@ -6,6 +6,7 @@ use duramen_env::panics::lock;
 use duramen_group::{GroupName, MemberId};
 use duramen_metadata::{QUEUE_TOPICS_MAX, Refusal, is_topic_name};
 use duramen_types::{ErrorKind, TopicId};
+use tokio::task::coop::consume_budget;
 use tokio::time::Instant;
 
 use super::{coordinated, create_or_alter, failure};
@@ -156,6 +157,7 @@ pub(crate) async fn describe(
 ) -> ShareGroupDescribeResponse {
     let (mut groups, mut room) = (Vec::new(), limits::SHARE_DESCRIBED_PARTITIONS_MAX);
     for group_id in distinct(request.group_ids, String::clone) {
+        consume_budget().await;
         let found = describe_group(context, &group_id, &mut room).await;
         let found = found.unwrap_or_else(|(error_code, reason)| DescribedShareGroup {
             error_code,

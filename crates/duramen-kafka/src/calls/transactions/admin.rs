@@ -6,6 +6,7 @@ use duramen_auth::{Operation, Resource};
 use duramen_broker::{BrokerError, ProducerState};
 use duramen_transaction::{Session, TransactionError, TransactionalId, Verdict};
 use duramen_types::TopicPartition;
+use tokio::task::coop::consume_budget;
 
 use super::producer_fields;
 use crate::calls::distinct;
@@ -56,7 +57,7 @@ pub(in crate::calls) async fn list(
     let (now, duration) = (context.env.clock.now(), u64::try_from(request.duration_filter).ok());
     let mut transaction_states = Vec::new();
     for (id, session) in list.sessions() {
-        tokio::task::coop::consume_budget().await;
+        consume_budget().await;
         let (state, producer_id) = (state_name(session), signed(session.producer.id.get()));
         let age = session.ongoing.as_ref().map(|it| now.millis_since(it.started_at));
         if (states.is_empty() || states.contains(state))
@@ -84,6 +85,7 @@ pub(in crate::calls) async fn describe(
 ) -> DescribeTransactionsResponse {
     let mut transaction_states = Vec::new();
     for transactional_id in distinct(request.transactional_ids, String::clone) {
+        consume_budget().await;
         let found = match TransactionalId::new(&transactional_id) {
             Some(id) => {
                 context.broker.transactions().describe_transaction(&context.session(), &id).await
