@@ -8,6 +8,9 @@ pub const BODY_BYTES_MAX: usize = 3 * duramen_schema::limits::SCHEMA_BYTES_MAX;
 /// Size of a request with settings. It is parsed into a tree, which needs much more memory.
 pub const SETTINGS_BYTES_MAX: usize = 4 << 10;
 
+/// Values in a request with a schema, whose text counts as one. All references need 300.
+pub const SCHEMA_REQUEST_VALUES: usize = 10_000;
+
 /// Size of the schemas in one list. A longer list must be read in pages.
 pub const LIST_BYTES_MAX: usize = 8 << 20;
 
@@ -147,3 +150,7 @@ pub const HTTP_HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Size of a request to RabbitMQ's management API: a definitions file with about 50,000 bindings.
 pub const DEFINITIONS_BYTES: usize = 8 << 20;
+
+/// Memory of such a request when it is parsed, by the estimate of `JsonSize`. A real file of the
+/// largest size stays below it.
+pub const DEFINITIONS_TREE_BYTES: usize = 128 << 20;

@@ -4,6 +4,7 @@ use axum::body::Body;
 use axum::response::IntoResponse as _;
 use duramen_broker::{Broker, ManagementRequest};
 use duramen_net::charged;
+use duramen_schema::JsonSize;
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
 use http::{HeaderValue, Response, StatusCode};
@@ -40,6 +41,9 @@ async fn try_answer(broker: &Broker, client: Client, head: Parts, body: Body) ->
         query: head.uri.query().unwrap_or_default().to_owned(),
         body: read_body(body, limits::DEFINITIONS_BYTES, &client.account).await?,
     };
+    if JsonSize::of(&request.body).tree_bytes() > limits::DEFINITIONS_TREE_BYTES {
+        return Err(Failure::new(413, "the body has too many lists, objects and values"));
+    }
     let (status, body) = listener.manage(request).await;
     let charge = client.account.take_now(body.len()).ok_or_else(no_memory)?;
     let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use duramen_schema::limits::NUMBER_MAX;
 use duramen_schema::{
-    Level, Mode, Reference, Registered, RegistryError, Schema, SchemaId, SchemaType, Shown, Version,
+    JsonSize, Level, Mode, Reference, Registered, RegistryError, Schema, SchemaId, SchemaType,
+    Shown, Version,
 };
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -13,7 +14,7 @@ use serde_json::{Map, Value, json};
 
 use crate::call::Call;
 use crate::error::Failure;
-use crate::limits::SETTINGS_BYTES_MAX;
+use crate::limits::{SCHEMA_REQUEST_VALUES, SETTINGS_BYTES_MAX};
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -43,6 +44,10 @@ pub(super) struct SentSchema {
 }
 
 pub(super) fn schema(body: &[u8]) -> Result<SentSchema, Failure> {
+    if JsonSize::of(body).commas >= SCHEMA_REQUEST_VALUES {
+        let reason = format!("the request has more than {SCHEMA_REQUEST_VALUES} values");
+        return Err(Failure::new(42201, reason));
+    }
     let request: SchemaRequest = serde_json::from_slice(body).map_err(|error| {
         Failure::new(if error.is_data() { 42201 } else { 400 }, format!("invalid request: {error}"))
     })?;
