@@ -22,16 +22,17 @@ use std::collections::BTreeSet;
 
 use duramen_broker::Isolation;
 use duramen_env::Rope;
-use duramen_net::{Account, Charge};
+use duramen_net::Charge;
 use duramen_types::{NodeId, Term};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use tokio::time::{Instant, sleep};
 
 use crate::api::Api;
 use crate::context::Context;
 use crate::error::Rejected;
-use crate::format::{Reader, RequestHeader, Wire, response};
-use crate::throttle;
+use crate::format::{DecodeError, Reader, RequestHeader, Wire, response};
+use crate::{limits, throttle};
 
 use acls::operations;
 pub(crate) use api_versions::unsupported_version;
@@ -53,7 +54,7 @@ pub(crate) fn answer<'a>(
         ($function:path) => {{
             async move {
                 let request = Wire::read(&mut message)?;
-                let _charge = charge_answers(context, &message).await?;
+                let _charge = charge_answers(context, api, &message).await?;
                 let mut answer = $function(context, header, request).await;
                 answer.throttle_time_ms = throttle::delay_ms(context, api);
                 Answer::Ok(Some(response(header, api, &answer)))
@@ -120,10 +121,26 @@ pub(crate) fn answer<'a>(
     }
 }
 
-/// Waits for the memory to answer the elements of a request that was read.
-async fn charge_answers(context: &Context, message: &Reader) -> Result<Option<Charge>, Rejected> {
+/// Waits for a limited time for the memory to answer the elements of a request that was read. It
+/// counts as that of a request, so that slow consumers cannot withhold it.
+async fn charge_answers(
+    context: &Context,
+    api: Api,
+    message: &Reader,
+) -> Result<Option<Charge>, DecodeError> {
     let Some(bytes) = message.answer_bytes()? else { return Ok(None) };
-    Ok(Some(Account::open(context.broker.client_memory()).take(bytes, bytes).await))
+    // These calls could hold the charge for a long wait, and have their own limits.
+    if matches!(api, Api::ShareFetch | Api::JoinGroup | Api::SyncGroup) {
+        return Ok(None);
+    }
+    let deadline = Instant::now() + limits::ROOM_WAIT;
+    while Instant::now() < deadline {
+        if let Some(charge) = context.account.charge(bytes) {
+            return Ok(Some(charge));
+        }
+        sleep(limits::MEMORY_RETRY).await;
+    }
+    Err(DecodeError::TooCostly)
 }
 
 async fn answer_fetch(context: &Context, header: &RequestHeader, mut message: Reader) -> Answer {
@@ -187,6 +204,9 @@ pub(crate) fn term(epoch: i32) -> Option<Term> {
 
 #[cfg(test)]
 mod tests {
+    use duramen_net::Account;
+    use duramen_net::limits::CLIENT_BYTES_MAX;
+
     use super::*;
     use crate::error::code;
     use crate::messages::*;
@@ -220,5 +240,19 @@ mod tests {
         let issued = InitProducerIdRequest::default();
         let refused = produce::init_producer_id(&context, &header, issued).await;
         assert_eq!(refused.error_code, code::COORDINATOR_LOADING);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn answers_neither_need_nor_hold_the_memory_of_consumers() {
+        let context = Context::starting();
+        let consumers = Account::open(context.broker.client_memory());
+        let _held = consumers.take_now(CLIENT_BYTES_MAX / 4 * 3).unwrap();
+        let list = [&10_000_i32.to_be_bytes()[..], &vec![0; 40_000]].concat();
+        let mut message = Reader::new(list.into(), 0, false);
+        Vec::<i32>::read(&mut message).unwrap();
+        for (api, is_charged) in [(Api::Produce, true), (Api::ShareFetch, false)] {
+            let charge = charge_answers(&context, api, &message).await.unwrap();
+            assert_eq!(charge.is_some(), is_charged);
+        }
     }
 }

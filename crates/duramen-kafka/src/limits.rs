@@ -37,7 +37,7 @@ pub(crate) const ANSWER_BYTES_PER_ELEMENT: usize = 256;
 /// of the largest group, with the longest names.
 pub(crate) const ANSWER_BYTES_MAX: usize = 64 << 20;
 
-/// Less such memory is not charged, so that usual requests never wait for slow consumers.
+/// Less such memory is not charged, so that usual requests never wait for it.
 pub(crate) const UNCOUNTED_ANSWER_BYTES: usize = 1 << 20;
 
 /// Maximum length of the name of an assignor or of a kind of group. All replicas of the coordinator

@@ -15,7 +15,7 @@ use duramen_broker::{
     BrokerError, Call, ProducePayload, ProduceRequest as Request, Produced, Queued,
 };
 use duramen_metadata::Node;
-use duramen_net::{Account, Side};
+use duramen_net::Side;
 use duramen_transaction::TransactionalId;
 use duramen_types::{MetadataIndex, PartitionId, Term, TopicId};
 use futures::FutureExt as _;
@@ -30,7 +30,7 @@ use crate::context::Context;
 use crate::error::{Rejected, code, topic_code};
 use crate::faults::{self, ResponseFault};
 use crate::format::signed;
-use crate::format::{DecodeError, Reader, RequestHeader, Wire as _, response};
+use crate::format::{Reader, RequestHeader, Wire as _, response};
 use crate::messages::*;
 use crate::{limits, throttle};
 
@@ -51,20 +51,12 @@ pub(crate) async fn start(
     mut message: Reader,
 ) -> Result<BoxFuture<'static, Answer>, Rejected> {
     let request = ProduceRequest::read(&mut message)?;
-    let mut charge = None;
-    if let Some(bytes) = message.answer_bytes()? {
-        // A wait could depend on the connection's earlier requests, which are answered later.
-        let account = Account::open(context.broker.client_memory());
-        charge = Some(account.take_now(bytes).ok_or(DecodeError::TooCostly)?);
-    }
+    let _charge = super::charge_answers(context, Api::Produce, &message).await?;
     // A large batch is stored without a copy if nothing else refers to its buffer.
     drop(message);
     let mut storing = Storing::new(context, header, &request);
     storing.queue_all(request.topic_data).await;
-    Ok(match charge {
-        Some(charge) => storing.answer().inspect(move |_| drop(charge)).boxed(),
-        None => storing.answer(),
-    })
+    Ok(storing.answer())
 }
 
 /// A request whose batches are being queued.
