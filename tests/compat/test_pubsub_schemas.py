@@ -85,5 +85,5 @@ def test_message_is_charged_for_the_width_of_its_oneofs(cluster, schemas):
     schema = {**PROTO, "definition": f'syntax = "proto3"; message R {{ repeated R r = 1; oneof o {{ {cases} }} }}'}
     message = json.dumps({"r": [{"f2": True}] * 60_000}).encode()
     with capped(cluster.nodes[1]["pid"], lambda: schemas.validate_schema(parent=PROJECT, schema=PROTO)):
-        with pytest.raises(InvalidArgument, match="too many steps"):
+        with pytest.raises(InvalidArgument, match="too many steps: send fewer"):
             schemas.validate_message({"parent": PROJECT, "schema": schema, "message": message, "encoding": "JSON"})

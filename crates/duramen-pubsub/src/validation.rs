@@ -127,6 +127,10 @@ fn match_schemas(
         if results.iter().all(Result::is_ok) {
             break;
         }
+        if for_messages.is_used_up() {
+            let rule = "checking it takes too many steps: send fewer or smaller messages at a time";
+            return Err(CallError::invalid("request", rule));
+        }
     }
     let all: Result<_, _> = results.into_iter().collect();
     all.map_err(|it| {

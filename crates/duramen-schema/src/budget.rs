@@ -54,6 +54,12 @@ impl Budget {
         Self { steps: VALIDATION_STEPS, lifeline: self.lifeline.clone() }
     }
 
+    /// Whether no step is left.
+    #[must_use]
+    pub const fn is_used_up(&self) -> bool {
+        self.steps == 0
+    }
+
     pub(crate) fn spend(&mut self, steps: usize) -> Result<(), RegistryError> {
         if let Some(lifeline) = &self.lifeline
             && lifeline.strong_count() == 0

@@ -77,14 +77,10 @@ impl Validator {
             budget.spend((size.containers + size.commas) * steps).map_err(|it| it.to_string())?;
         }
         match (&self.0, encoding) {
-            (Language::Avro(avro), Encoding::Binary) => {
-                if avro.fits(message, budget) {
-                    return Ok(());
-                }
-                // This fails if the cause was the budget.
-                budget.spend(1).map_err(|it| it.to_string())?;
-                Err("it is not binary Avro of this type".to_owned())
-            }
+            (Language::Avro(avro), Encoding::Binary) => avro
+                .fits(message, budget)
+                .then_some(())
+                .ok_or_else(|| "it is not binary Avro of this type".to_owned()),
             (Language::Avro(avro), Encoding::Json) => avro
                 .types
                 .check_json(&serde_json::from_slice(message).map_err(|it| it.to_string())?, budget),

@@ -66,7 +66,8 @@ impl Schemas {
                 return Ok(Ok(plan.outcome));
             }
             if turn.is_none() {
-                turn = Some(self.turn.lock().await);
+                let locked = timeout(limits::LEADER_WAIT, self.turn.lock()).await;
+                turn = Some(locked.map_err(|_| BrokerError::Overloaded)?);
             }
             if self.append_at(local, &group, term, end, &plan.records).await? {
                 return Ok(Ok(plan.outcome));

@@ -9,6 +9,9 @@ use prost_reflect::{Cardinality, Kind, MessageDescriptor, Syntax};
 use crate::budget::Budget;
 use crate::limits::VALUE_DEPTH_MAX;
 
+/// Packed numbers are only skipped.
+const PACKED_BYTES_PER_STEP: usize = 8;
+
 /// Unknown fields and the contents of groups are not checked.
 pub(crate) fn check_message(
     kind: &MessageDescriptor,
@@ -43,7 +46,7 @@ pub(crate) fn check_message(
             Kind::String if has_length => _ = str::from_utf8(content)?,
             other if other.wire_type() == wire_type => {}
             packed if has_length && field.is_list() => {
-                budget.spend(content.len())?;
+                budget.spend(content.len() / PACKED_BYTES_PER_STEP)?;
                 while !content.is_empty() {
                     skip_field(packed.wire_type(), number, &mut content, DecodeContext::default())?;
                 }
