@@ -66,9 +66,6 @@ pub(crate) const SLICE_WORK: usize = 16 << 10;
 /// The work of finding an exchange or a queue by its name.
 pub(crate) const LOOKUP_WORK: usize = 8;
 
-/// Locks at which channels wait for their next slice. Users share them.
-pub(crate) const TURN_LOCKS: usize = 64;
-
 /// For how long a refresh of the metadata proves that a node learns of all new bindings. A stream
 /// of unroutable messages causes one refresh in this time.
 pub(crate) const FRESH_FOR: Duration = Duration::from_secs(1);

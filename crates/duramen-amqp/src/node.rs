@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use duramen_broker::{
-    AmqpListener, Broker, Consumers, ManagementRequest, PlainRecord, QueueEdit, Session,
+    AmqpListener, Broker, Consumers, ManagementRequest, PlainRecord, QueueEdit, Session, Turns,
 };
 use duramen_env::Env;
 use duramen_env::panics::lock;
@@ -16,7 +16,6 @@ use tokio::time::{Instant, sleep};
 use crate::error::Failure;
 use crate::expiry::Expirers;
 use crate::labels::{Declared, topic_name};
-use crate::meter::Turns;
 use crate::serve::AmqpOptions;
 use crate::usage::Usage;
 use crate::{limits, management};

@@ -8,3 +8,4 @@ pub(crate) mod meter;
 pub(crate) mod serving_node;
 pub(crate) mod session;
 pub(crate) mod signed;
+pub(crate) mod turns;

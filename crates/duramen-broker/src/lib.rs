@@ -40,6 +40,7 @@ pub use access::login::{Credential, ScramLogin};
 pub use access::meter::Meter;
 pub use access::session::{SelfMetered, Session};
 pub use access::signed::SignedLogin;
+pub use access::turns::Turns;
 pub use admin::Admin;
 pub use admin::balance::{BalanceDescription, MoveKind};
 pub use admin::cluster::{ClusterDescription, Finalized, NodeDescription};
