@@ -1,9 +1,13 @@
-//! Authorizes the labels on which the AMQP and Pub/Sub listeners act.
+//! Authorizes the labels on which listeners act.
 //!
 //! Every listener can write labels. A label that routes messages or lets a node delete a topic
 //! therefore needs the same permission as the call that has this effect.
 
-use duramen_metadata::{Queue, Settings, Topic, is_topic_name};
+pub mod servicebus;
+
+use duramen_metadata::{
+    DEAD_EXCHANGE, DEAD_TOPIC, Queue, QueueChange, Settings, Topic, is_topic_name,
+};
 use duramen_topology::labels::{ALTERNATE, BINDING};
 use duramen_topology::names::{self, EXCHANGE_PREFIX};
 use duramen_types::label::RETIRED;
@@ -23,9 +27,21 @@ pub const DELETING: &str = "label.amqp.deleting";
 /// Of a topic: the queue for which it was created, and with which it is deleted.
 pub(crate) const CREATED_FOR: &str = "label.created-for-queue";
 
+/// Of a queue: the full name of its Pub/Sub dead-letter topic, which may be deleted and created again.
+pub const DEAD_TOPIC_PATH: &str = "label.pubsub.dead.topic";
+
 /// Whether the caller may give itself any permission. A restore has this one, and writes any label.
 fn is_operator(local: &ServingNode, caller: &Caller) -> bool {
     local.guard.is_off() || local.guard.allows(caller, Operation::Alter, Resource::Cluster)
+}
+
+/// A backup has the settings of all users. They must not get the permissions of the operator.
+pub(crate) fn is_restore(local: &ServingNode, caller: &Caller, change: &QueueChange) -> bool {
+    let is_operator = local.guard.allows(caller, Operation::Alter, Resource::Cluster);
+    let state = local.metadata().state();
+    let is_restoring =
+        |(id, _): &(_, u32)| state.topic_by_id(*id).is_some_and(|it| it.is_restoring());
+    is_operator && change.topics.iter().any(is_restoring)
 }
 
 /// Returns the settings that a change adds, or whose values it replaces.
@@ -72,6 +88,33 @@ pub(crate) fn authorize_destination(
         }
         Some(_) => guard.authorize_quietly(caller, Operation::Describe, queue),
     }
+}
+
+/// Rejects a change of what another user's dead-letter setting writes, or of where it writes. The
+/// caller must set it again, and so become its owner.
+pub(crate) fn check_owners(
+    local: &ServingNode,
+    caller: &Caller,
+    before: &Queue,
+    after: &Queue,
+    set: &Settings,
+) -> Result<(), BrokerError> {
+    let redirects = changed(&before.settings, set).any(|(key, _)| key == DEAD_TOPIC_PATH);
+    let adds_topic = after.topics.keys().any(|id| !before.topics.contains_key(id));
+    for (key, owner, is_affected) in [
+        (DEAD_TOPIC, &after.owners.dead_topic, redirects),
+        (DEAD_EXCHANGE, &after.owners.dead_exchange, adds_topic),
+    ] {
+        let is_kept = after.settings.contains_key(key) && !set.contains_key(key);
+        let is_own = owner.as_ref().is_some_and(|it| it.identity.name == caller.name());
+        if is_affected && is_kept && !is_own && !is_operator(local, caller) {
+            return Err(BrokerError::invalid(
+                key,
+                "writes with another user's permissions: set it again in the same change",
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Authorizes the deletion of the leftover topics that a queue begins to read. The labels of the

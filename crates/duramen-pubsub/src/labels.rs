@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+pub(crate) use duramen_broker::labels::DEAD_TOPIC_PATH;
 use duramen_metadata::Settings;
 use prost::Message;
 
@@ -18,9 +19,6 @@ pub(crate) const RETENTION: &str = "label.pubsub.retention";
 
 /// When a subscription was created, in milliseconds since 1970.
 pub(crate) const CREATED: &str = "label.pubsub.created";
-
-/// The full name of a subscription's dead-letter topic.
-pub(crate) const DEAD_TOPIC_PATH: &str = "label.pubsub.dead.topic";
 
 /// The full name of the topic from which a subscription was detached.
 pub(crate) const DETACHED: &str = "label.pubsub.detached";

@@ -156,7 +156,12 @@ fn check_settings(nodes: &[SurveyedNode], findings: &mut Findings) {
     }
     let settings = newest.into_iter().flat_map(|(_, report)| &report.dead_letter_settings);
     for DeadLetterReport { queue, setting, refusal } in settings {
+        let is_route = setting.starts_with("label.servicebus.");
         let (check, text) = match refusal {
+            Some(refusal) if is_route => {
+                (checks::ROUTE_SUSPENDED, format!("{queue}: {setting}: {refusal}"))
+            }
+            None if is_route => (checks::ROUTE_UNCHECKED, format!("{queue}: {setting}")),
             Some(refusal) => (checks::DEAD_LETTERS_HELD, format!("{queue}: {setting}: {refusal}")),
             None => (checks::DEAD_LETTER_OWNER, format!("{queue}: {setting}")),
         };

@@ -52,6 +52,10 @@ impl Guard {
         self.mode == Mode::Off
     }
 
+    pub(crate) fn is_enforced(&self) -> bool {
+        self.mode == Mode::Enforce
+    }
+
     pub(crate) fn access(&self) -> Arc<Access> {
         Arc::clone(&self.access.borrow())
     }

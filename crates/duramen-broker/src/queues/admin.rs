@@ -95,7 +95,9 @@ impl Queues {
                 "must have 1 to 249 bytes of printable text",
             ));
         }
-        let change = self.plan(session, &edit, QueueId::new(self.or_random(request_id))).await?;
+        let mut change =
+            self.plan(session, &edit, QueueId::new(self.or_random(request_id))).await?;
+        labels::servicebus::authorize_writes(local, session, &Queue::default(), &mut change)?;
         let creating = async {
             let queue = local.metadata().state().created_queue(&change)?;
             self.check_policy(session, &Queue::default(), &queue, &edit).await?;
@@ -126,7 +128,8 @@ impl Queues {
         let operation = if has_settings { Operation::AlterConfigs } else { Operation::Alter };
         let OpenQueue { local, queue: old, .. } =
             self.open_queue(session, operation, &edit.name).await?;
-        let change = self.plan(session, &edit, old.id).await?;
+        let mut change = self.plan(session, &edit, old.id).await?;
+        labels::servicebus::authorize_writes(local, session, &old, &mut change)?;
         let queue = local.metadata().state().altered_queue(&change)?;
         let policy = self.check_policy(session, &old, &queue, &edit).await?;
         Policy::parse(&old.name, &old.settings)?.check_change(&policy)?;
@@ -311,6 +314,8 @@ impl Queues {
         }
         authorize_definition(local, caller, queue)?;
         labels::authorize_routes(local, caller, before, queue)?;
+        labels::servicebus::authorize_diversion(local, caller, before, queue)?;
+        labels::check_owners(local, caller, before, queue, &edit.set)?;
         if !edit.owns_topics {
             labels::authorize_leftovers(local, caller, before, queue)?;
         }

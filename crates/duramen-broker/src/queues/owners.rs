@@ -10,9 +10,10 @@ use super::Queues;
 use crate::access::authorize::{Caller, Operation, Resource, ResourceKind};
 use crate::access::serving_node::ServingNode;
 use crate::error::BrokerError;
+use crate::labels::{is_restore, servicebus};
 use crate::limits;
 
-/// A dead-letter setting without a working owner.
+/// A dead-letter setting, or a Service Bus label that writes, without a working owner.
 #[derive(Clone, Debug)]
 pub struct DeadLetterReport {
     /// The queue's name.
@@ -24,6 +25,14 @@ pub struct DeadLetterReport {
 }
 
 impl Queues {
+    /// Whether the forwarding and the actions of a queue may store records in a topic.
+    ///
+    /// # Errors
+    /// [`BrokerError`] if the node is not ready.
+    pub fn labels_may_write(&self, queue: &Queue, topic: &str) -> Result<bool, BrokerError> {
+        Ok(servicebus::may_write(self.gate.local()?, queue, topic))
+    }
+
     /// Checks that the owner of a queue's dead-letter exchange may still read its messages.
     ///
     /// # Errors
@@ -50,21 +59,13 @@ fn authorize_reading(
 
 /// Returns the owner of the dead-letter settings that a change writes.
 pub(super) fn author(local: &ServingNode, caller: &Caller, change: &QueueChange) -> Option<Owner> {
-    let is_operator = local.guard.allows(caller, Operation::Alter, Resource::Cluster);
-    let state = local.metadata().state();
-    let is_restoring =
-        |(id, _): &(_, u32)| state.topic_by_id(*id).is_some_and(|it| it.is_restoring());
-    // A backup has the settings of all users. They must not get the permissions of the operator.
-    let is_restore = is_operator && change.topics.iter().any(is_restoring);
-    let is_recorded = change.writes_owned_setting() && state.require(FeatureLevel::SEVEN).is_ok();
-    caller.as_owner().filter(|_| is_recorded && !is_restore)
+    let has_owners = local.metadata().state().require(FeatureLevel::SEVEN).is_ok();
+    let is_recorded = change.writes_owned_setting() && has_owners;
+    caller.as_owner().filter(|_| is_recorded && !is_restore(local, caller, change))
 }
 
 /// Returns the first settings that have no owner, or whose owner lacks a permission.
 pub(crate) fn reports(local: &ServingNode, caller: &Caller) -> Vec<DeadLetterReport> {
-    if local.guard.is_off() {
-        return Vec::new();
-    }
     let queues: Vec<_> = local.metadata().state().queues().iter().cloned().collect();
     let is_visible = |queue: &Queue| {
         local.guard.allows(caller, Operation::Describe, Resource::Queue(&queue.name))
@@ -74,7 +75,15 @@ pub(crate) fn reports(local: &ServingNode, caller: &Caller) -> Vec<DeadLetterRep
     all.take(limits::REPORTED_SETTINGS).collect()
 }
 
-fn reports_of(local: &ServingNode, queue: &Queue) -> [Option<DeadLetterReport>; 2] {
+fn reports_of(local: &ServingNode, queue: &Queue) -> [Option<DeadLetterReport>; 3] {
+    let of_labels = servicebus::report(local, queue).map(|(setting, refusal)| DeadLetterReport {
+        queue: queue.name.clone(),
+        setting,
+        refusal,
+    });
+    if local.guard.is_off() {
+        return [None, None, of_labels];
+    }
     let shown = |key: &&str| {
         let value = queue.settings.get(*key)?;
         let end = value.floor_char_boundary(duramen_queue::limits::SETTING_BYTES_MAX);
@@ -98,7 +107,7 @@ fn reports_of(local: &ServingNode, queue: &Queue) -> [Option<DeadLetterReport>; 
         let checked = owner.map(|it| authorize_exchange(local, &it, queue));
         report(&[DEAD_EXCHANGE, DEAD_ROUTING_KEY], checked)
     });
-    [of_topic, of_exchange]
+    [of_topic, of_exchange, of_labels]
 }
 
 /// Checks what needs no routing: the source, and a fixed destination or else any topic.

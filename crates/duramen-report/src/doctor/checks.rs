@@ -275,6 +275,22 @@ pub(super) const DEAD_LETTER_OWNER: Check = Check {
              should apply: duramen queue alter QUEUE --set KEY=VALUE",
 };
 
+pub(super) const ROUTE_SUSPENDED: Check = Check {
+    severity: Severity::Warning,
+    name: "servicebus-suspended",
+    problem: "forwarding or rule actions are suspended, so messages stay unchanged in their entity",
+    advice: "remove the label, or set it again as a user who may write to the topic: \
+             duramen queue alter QUEUE --set KEY=VALUE",
+};
+
+pub(super) const ROUTE_UNCHECKED: Check = Check {
+    severity: Severity::Note,
+    name: "servicebus-unchecked",
+    problem: "forwarding or rule actions were set without a check of their author's permissions",
+    advice: "review each label with duramen queue list --json, and remove it or set it again: \
+             duramen queue alter QUEUE --set KEY=VALUE",
+};
+
 pub(super) const NOT_ENFORCED: Check = Check {
     severity: Severity::Note,
     name: "not-enforced",

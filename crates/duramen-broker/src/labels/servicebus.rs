@@ -1,0 +1,200 @@
+//! Authorizes the labels with which a Service Bus entity writes: forwarding, and rules with actions.
+//!
+//! Both store records during a sender's call. So their author needs Write where the records go. The
+//! broker notes these topics in a label, and the listener stores the records nowhere else.
+
+use duramen_metadata::{DEAD_TOPIC, Queue, QueueChange, Settings, State, dead_topic};
+use duramen_types::label;
+use serde_json::Value;
+
+use super::{changed, is_operator, is_restore, is_topic_of, topic_name};
+use crate::access::authorize::{Caller, Operation, Resource};
+use crate::access::serving_node::ServingNode;
+use crate::error::BrokerError;
+
+/// Separates the names of a topic and of its subscription.
+pub const SUBSCRIPTIONS: &str = "/subscriptions/";
+
+/// Ends the name of a dead-letter queue.
+pub const DEAD_LETTERS: &str = "/$deadletterqueue";
+
+/// Of a queue or a topic: `Disabled`, `SendDisabled` or `ReceiveDisabled`.
+pub const STATUS: &str = "label.servicebus.status";
+
+/// Of a queue: the path of the entity that gets its new messages instead.
+pub const FORWARD: &str = "label.servicebus.forward";
+
+/// Precedes the name of a rule in the key of its label.
+pub const RULE: &str = "label.servicebus.rule.";
+
+/// Of a queue: the topics to which its forwarding and its actions may write, separated by commas.
+/// Only an operator can choose the value.
+const WRITES: &str = "label.servicebus.writes";
+
+/// Returns a path in lower case. A queue or topic that another protocol has created keeps its case.
+#[must_use]
+pub fn name_of(state: &State, path: &str) -> String {
+    let mut name = path.to_ascii_lowercase();
+    let end = name.find(SUBSCRIPTIONS).or_else(|| name.find("/$")).unwrap_or(name.len());
+    let exists = |name: &str| state.queues().get(name).is_some() || state.topic(name).is_some();
+    if exists(&path[..end]) && !exists(&name[..end]) {
+        name.replace_range(..end, &path[..end]);
+    }
+    name
+}
+
+/// Returns the topic that a queue, a topic or a subscription uses.
+#[must_use]
+pub fn topic_of(name: &str) -> String {
+    match name.split_once(SUBSCRIPTIONS) {
+        Some((parent, _)) if !name.ends_with(DEAD_LETTERS) => topic_name(parent, 0),
+        _ => topic_name(name, 0),
+    }
+}
+
+/// A rule that is too large or not a JSON object counts as having an action.
+fn has_action(settings: &Settings) -> bool {
+    let mut rules = settings.iter().filter(|(key, _)| key.starts_with(RULE));
+    rules.any(|(_, text)| {
+        text.len() > label::BYTES_MAX
+            || match serde_json::from_str(text) {
+                Ok(Value::Object(rule)) => rule.contains_key("do"),
+                _ => true,
+            }
+    })
+}
+
+/// Returns the topic to which the labels of a queue write.
+fn destination(local: &ServingNode, queue: &str, settings: &Settings) -> Option<String> {
+    match settings.get(FORWARD) {
+        Some(path) => Some(topic_of(&name_of(&local.metadata().state(), path))),
+        None => has_action(settings).then(|| topic_of(queue)),
+    }
+}
+
+fn check_not_compacted(local: &ServingNode, topic: &str) -> Result<(), BrokerError> {
+    if local.metadata().state().topic(topic).is_some_and(|it| it.compaction().is_some()) {
+        return Err(BrokerError::invalid(
+            "rule",
+            "an action cannot store its copies in a compacted topic: forward the subscription to a queue",
+        ));
+    }
+    Ok(())
+}
+
+/// Authorizes a change of what a queue writes, and adds the authorized topics to the change.
+pub(crate) fn authorize_writes(
+    local: &ServingNode,
+    caller: &Caller,
+    queue: &Queue,
+    change: &mut QueueChange,
+) -> Result<(), BrokerError> {
+    let before = &queue.settings;
+    let touches =
+        |key: &str| change.set.contains_key(key) || change.unset.iter().any(|it| it == key);
+    let sets_rule = change.set.keys().any(|key| key.starts_with(RULE));
+    let sets_action = has_action(&change.set);
+    let is_affected = sets_action
+        || touches(FORWARD)
+        || touches(WRITES)
+        || (sets_rule && before.contains_key(FORWARD));
+    // A new owner of the dead letters must not resume suspended labels.
+    if !is_affected
+        && touches(DEAD_TOPIC)
+        && destination(local, &queue.name, before).is_some_and(|it| !may_write(local, queue, &it))
+    {
+        change.set.insert(WRITES.to_owned(), String::new());
+        return Ok(());
+    }
+    if !is_affected || is_restore(local, caller, change) {
+        return Ok(());
+    }
+    let mut after = before.clone();
+    after.retain(|key, _| !change.unset.contains(key));
+    after.extend(change.set.clone());
+    let own = topic_of(&change.name);
+    if sets_action && !after.contains_key(FORWARD) {
+        check_not_compacted(local, &own)?;
+    }
+    let is_operator = local.guard.is_enforced() && is_operator(local, caller);
+    if is_operator && touches(WRITES) {
+        return Ok(());
+    }
+    let mut topics = Vec::new();
+    if let Some(topic) = destination(local, &change.name, &after) {
+        if !is_operator {
+            local.guard.authorize(caller, Operation::Write, Resource::Topic(&topic))?;
+        }
+        topics.push(topic);
+    }
+    // The copies of actions stay in the subscription while its destination is missing or disabled.
+    if !topics.contains(&own)
+        && has_action(&after)
+        && local.guard.allows(caller, Operation::Write, Resource::Topic(&own))
+    {
+        topics.push(own);
+    }
+    change.unset.retain(|key| key != WRITES);
+    if local.guard.is_enforced() {
+        change.set.insert(WRITES.to_owned(), topics.join(","));
+    } else {
+        // Nothing was refused, so the labels count as unchecked.
+        change.set.remove(WRITES);
+        change.unset.push(WRITES.to_owned());
+    }
+    Ok(())
+}
+
+/// Authorizes a queue to divert or reject the sends to a topic that only shares its name.
+pub(crate) fn authorize_diversion(
+    local: &ServingNode,
+    caller: &Caller,
+    before: &Queue,
+    after: &Queue,
+) -> Result<(), BrokerError> {
+    let topic = local.metadata().state().topic(&topic_name(&after.name, 0)).cloned();
+    let Some(topic) = topic.filter(|it| !is_topic_of(it, &after.name)) else { return Ok(()) };
+    let none = Settings::new();
+    let effective = if before.topics.contains_key(&topic.id) { &before.settings } else { &none };
+    let diverts =
+        changed(effective, &after.settings).any(|(key, _)| matches!(key, FORWARD | STATUS));
+    if !diverts || is_operator(local, caller) {
+        return Ok(());
+    }
+    local.guard.authorize_quietly(caller, Operation::AlterConfigs, Resource::Topic(&topic.name))
+}
+
+pub(crate) fn may_write(local: &ServingNode, queue: &Queue, topic: &str) -> bool {
+    if !local.guard.is_enforced() {
+        return true;
+    }
+    if let Some(topics) = queue.settings.get(WRITES) {
+        return topics.split(',').any(|it| it == topic);
+    }
+    // The labels were not checked. The creator of an entity owns its dead-letter setting, which has
+    // no owner only if it was restored or made without a login.
+    match &queue.owners.dead_topic {
+        Some(owner) => {
+            local.guard.allows(&Caller::of_owner(owner), Operation::Write, Resource::Topic(topic))
+        }
+        None => dead_topic(&queue.settings).is_some(),
+    }
+}
+
+/// Describes the labels of a queue that were never checked, or that are suspended and why.
+pub(crate) fn report(local: &ServingNode, queue: &Queue) -> Option<(String, Option<String>)> {
+    let topic = destination(local, &queue.name, &queue.settings)?;
+    let forwards = queue.settings.contains_key(FORWARD);
+    let refusal = if !may_write(local, queue, &topic) {
+        Some("its author is not known to have Write on that topic".to_owned())
+    } else if !forwards && let Err(error) = check_not_compacted(local, &topic) {
+        Some(error.to_string())
+    } else if queue.settings.contains_key(WRITES) || local.guard.is_off() {
+        return None;
+    } else {
+        None
+    };
+    let label = if forwards { FORWARD.to_owned() } else { format!("{RULE}*") };
+    let setting = format!("{label} writes to {topic}");
+    Some((setting, refusal))
+}
