@@ -20,6 +20,7 @@ use duramen_net::http1::{Handler, Request, RequestError};
 use http::{Response, StatusCode};
 use percent_encoding::percent_decode_str;
 
+pub(crate) use self::settings::has_keyed_ids;
 use self::target::Target;
 use crate::error::{Condition, Failure, persist};
 use crate::limits::XML_BYTES_MAX;
@@ -65,6 +66,7 @@ async fn try_answer(node: &Node, mut request: Request) -> Reply {
     grant.session.requests().admit(1).await?;
     persist(|| node.broker.housekeeping().refresh_metadata()).await?;
     node.check_level()?;
+    let _charge = node.charge(xml::memory_bytes(&body)?)?;
     let call = Call { node, user: &grant.session, grant: &grant, request: &request, body: &body };
     call.execute(Target::parse(&path)?).await
 }

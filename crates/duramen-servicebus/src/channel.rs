@@ -13,6 +13,7 @@ use tokio::sync::Notify;
 use crate::client::Client;
 use crate::format::TRANSFER_OVERHEAD;
 use crate::limits;
+use crate::memory::Share;
 
 /// The credit of links limits the client, so the window is wide. Every `flow` opens it again.
 const WINDOW: u32 = 1 << 30;
@@ -25,6 +26,7 @@ pub(crate) struct Channel {
     window_opened: Notify,
     /// The next delivery id. Its holder sends all frames of one message.
     next_delivery: tokio::sync::Mutex<u32>,
+    _charge: Share,
 }
 
 #[derive(Default)]
@@ -55,7 +57,12 @@ pub(crate) const fn remaining(allowed: u32, since: u32, now: u32) -> u32 {
 
 impl Channel {
     /// Answers a client's `begin`.
-    pub(crate) fn begin(client: &Arc<Client>, number: u16, theirs: &Begin) -> Arc<Self> {
+    pub(crate) fn begin(
+        client: &Arc<Client>,
+        number: u16,
+        theirs: &Begin,
+        charge: Share,
+    ) -> Arc<Self> {
         let handle_max = theirs.handle_max.0.min(u32::from(limits::LINKS_MAX) - 1);
         let state = State {
             next_incoming: theirs.next_outgoing_id,
@@ -69,6 +76,7 @@ impl Channel {
             state: Mutex::new(state),
             window_opened: Notify::new(),
             next_delivery: tokio::sync::Mutex::new(0),
+            _charge: charge,
         };
         channel.send(&Begin {
             remote_channel: Some(number),

@@ -1,7 +1,7 @@
 //! What the links of one connection share.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
 use duramen_broker::{Receipt, Session};
@@ -11,7 +11,7 @@ use duramen_queue::{DeliveryId, SessionLock};
 use duramen_types::Timestamp;
 use tokio::time::{Instant, sleep};
 
-use crate::error::{Condition, Failure};
+use crate::error::Failure;
 use crate::limits;
 use crate::link::Link;
 use crate::login::Logins;
@@ -29,6 +29,16 @@ pub(crate) struct Client {
     /// The memory of its open transactions. The reader must not wait for that, because only a later
     /// frame frees it.
     pub(crate) enlisted: Account,
+    /// The memory of its decoded requests.
+    pub(crate) decoded: Account,
+    /// The memory of the short replies that wait for credit, which `responses` does not count.
+    pub(crate) replies: Account,
+    /// Held while a request is decoded, or waits for the memory of its values.
+    pub(crate) decoding: tokio::sync::Mutex<()>,
+    /// Held while messages are routed.
+    pub(crate) routing: tokio::sync::Mutex<()>,
+    /// All memory that it has taken before its login.
+    stranger_bytes: AtomicUsize,
     /// The memory of what it receives.
     pub(crate) responses: Account,
     pub(crate) logins: Mutex<Logins>,
@@ -55,15 +65,20 @@ pub(crate) struct Held {
 impl Client {
     pub(crate) fn new(node: Arc<Node>, remote: Arc<Remote>, frame_bytes: u32) -> Self {
         let memory = node.broker.client_memory();
+        let frame_bytes = frame_bytes.max(limits::FRAME_BYTES_MIN) as usize;
         Self {
+            decoded: Account::open(memory),
+            replies: Account::open(memory),
+            decoding: tokio::sync::Mutex::default(),
+            routing: tokio::sync::Mutex::default(),
+            stranger_bytes: AtomicUsize::new(0),
             requests: Account::open(memory),
             enlisted: Account::open(memory),
             responses: Account::open(memory),
             node,
             remote,
-            outbox: Outbox::default(),
-            frame_bytes: frame_bytes.clamp(limits::FRAME_BYTES_MIN, limits::FRAME_BYTES_MAX)
-                as usize,
+            outbox: Outbox::new(frame_bytes),
+            frame_bytes: frame_bytes.min(limits::FRAME_BYTES_MAX as usize),
             logins: Mutex::default(),
             has_sent_token: AtomicBool::new(false),
             reply_links: Mutex::default(),
@@ -83,13 +98,31 @@ impl Client {
         lock(&self.logins).session(path, self.now())
     }
 
+    /// Whether it has no login.
+    pub(crate) fn is_stranger(&self) -> bool {
+        lock(&self.logins).is_empty()
+    }
+
+    /// Fails if a client without a login would take memory that users need.
+    pub(crate) fn check_room(&self, bytes: usize) -> Result<(), Failure> {
+        if !self.is_stranger() {
+            return Ok(());
+        }
+        let taken = self.stranger_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        if taken > limits::LOGIN_BYTES && !self.node.broker.client_memory().has_room_to_wait(bytes)
+        {
+            return Err(Failure::no_memory());
+        }
+        Ok(())
+    }
+
     /// Changes the size of a charge, and waits for a limited time if there is no room.
     pub(crate) async fn reserve(&self, charge: &mut Charge, bytes: usize) -> Result<(), Failure> {
         let mut deadline = None;
         while !charge.resize(bytes) {
             if Instant::now() >= *deadline.get_or_insert_with(|| Instant::now() + limits::PATIENCE)
             {
-                return Err(Condition::Busy.because("the memory for clients is in use"));
+                return Err(Failure::no_memory());
             }
             self.requests.note_waiting();
             sleep(limits::RETRY_PAUSE / 10).await;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,17 +15,19 @@ use fe2o3_amqp_types::messaging::DeliveryState;
 use fe2o3_amqp_types::performatives::{Attach, Close, Disposition, Performative};
 use tokio::io::AsyncRead;
 use tokio::sync::watch;
+use tokio::task::coop::consume_budget;
+use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 
 use crate::channel::Channel;
 use crate::client::Client;
 use crate::error::{Condition, Failure};
-use crate::format::{self, Frames, Layer};
+use crate::format::{self, Budget, Frames, Layer};
 use crate::link::Inlet;
 use crate::login::Grant;
 use crate::node::Node;
-use crate::settle::lock_lost;
-use crate::{handshake, limits};
+use crate::settle::{self, lock_lost};
+use crate::{handshake, limits, work};
 
 /// Serves a connection until the client closes it, an error occurs, or the node stops.
 pub(crate) async fn serve(
@@ -45,12 +48,13 @@ pub(crate) async fn serve(
     };
     let client = Arc::new(Client::new(node, opened.remote, open.max_frame_size.0));
     if session.require_identity().is_ok() {
-        lock(&client.logins).add("", Grant::unlimited(session))?;
+        lock(&client.logins).add(&client.node, "", Grant::unlimited(session))?;
     }
     let patience = open
         .idle_time_out
         .filter(|it| *it > 0)
         .map_or(limits::IDLE_TIME, |it| Duration::from_millis(it.into()));
+    drop(open);
     let (writing, heartbeat) = (Arc::clone(&client), limits::HEARTBEAT_MIN.max(patience / 3));
     let writer = client
         .node
@@ -62,6 +66,7 @@ pub(crate) async fn serve(
         channels: BTreeMap::new(),
         links: BTreeMap::new(),
         tasks: Vec::new(),
+        unpaid: 0,
     };
     let stalled = || Condition::Forced.because("the client uses memory that others need");
     let ended = tokio::select! {
@@ -69,6 +74,8 @@ pub(crate) async fn serve(
         _ = stopping.wait_for(|stop| *stop) => Err(Condition::Forced.because("the node is stopping")),
         () = client.requests.must_close() => Err(stalled()),
         () = client.responses.must_close() => Err(stalled()),
+        () = client.decoded.must_close() => Err(stalled()),
+        failure = client.outbox.overflowed() => Err(failure),
         failure = logged_out(&client) => Err(failure),
         ended = Box::pin(reader.run(&mut frames)) => ended,
     };
@@ -104,6 +111,8 @@ struct Reader<'a> {
     links: BTreeMap<(u16, u32), Inlet>,
     /// A link finishes its work after its inlet was dropped.
     tasks: Vec<TaskHandle<()>>,
+    /// The work for large performatives since the last slice.
+    unpaid: usize,
 }
 
 impl Reader<'_> {
@@ -121,16 +130,52 @@ impl Reader<'_> {
             if body.is_empty() {
                 continue;
             }
-            match format::performative(&body.split_to(format::length(&body)?))? {
+            let is_stranger = self.client.is_stranger();
+            let values_max =
+                if is_stranger { limits::CONTROL_VALUES_MAX } else { limits::FRAME_VALUES_MAX };
+            let mut budget = Budget::new(values_max);
+            let performative =
+                format::performative(&body.split_to(format::length(&body)?), &mut budget)?;
+            let bytes = budget.memory_bytes();
+            // The reader may wait with the performative. An ordinary one is smaller than its buffer.
+            let is_large = bytes > limits::FRAME_BYTES_MAX as usize;
+            let charge = is_large.then(|| self.client.node.charge(bytes)).transpose()?;
+            match performative {
                 Performative::Close(_) => return Ok(()),
                 Performative::Begin(_) if self.channels.len() >= limits::LINKS_MAX.into() => {
                     return Err(Condition::Limit.because("the connection has too many channels"));
                 }
                 Performative::Begin(begin) if !self.channels.contains_key(&number) => {
-                    self.channels.insert(number, Channel::begin(self.client, number, &begin));
+                    self.client.check_room(limits::ENTRY_BYTES)?;
+                    let charge = self.client.node.charge(limits::ENTRY_BYTES)?;
+                    self.channels
+                        .insert(number, Channel::begin(self.client, number, &begin, charge));
                 }
                 performative => self.pass(number, performative, body).await?,
             }
+            drop(charge);
+            if is_large {
+                self.pay(work::of_memory(bytes)).await;
+            }
+            consume_budget().await;
+        }
+    }
+
+    async fn pay(&mut self, work: usize) {
+        let payer = lock(&self.client.logins).payer();
+        match payer {
+            Some(payer) => {
+                self.unpaid = self.client.node.pay_slices(&payer, self.unpaid + work).await
+            }
+            None => yield_now().await,
+        }
+    }
+
+    fn links_max(&self) -> usize {
+        if self.client.is_stranger() {
+            limits::LINKS_BEFORE_LOGIN
+        } else {
+            limits::LINKS_MAX.into()
         }
     }
 
@@ -186,13 +231,11 @@ impl Reader<'_> {
         if self.links.contains_key(&key) {
             return Err(misplaced("the link"));
         }
-        self.tasks.retain(|task| !task.is_finished());
-        let most = if lock(&self.client.logins).is_empty() {
-            limits::LINKS_BEFORE_LOGIN
-        } else {
-            limits::LINKS_MAX.into()
-        };
-        if self.tasks.len().max(self.links.len()) >= most {
+        // A search at each attachment would take quadratic time.
+        if self.tasks.len() >= self.links_max().min(2 * self.links.len()) {
+            self.tasks.retain(|task| !task.is_finished());
+        }
+        if self.tasks.len().max(self.links.len()) >= self.links_max() {
             return Err(Condition::Limit.because("the connection has too many links"));
         }
         let (inlet, task) = Inlet::attach(channel, attach)?;
@@ -201,7 +244,7 @@ impl Reader<'_> {
         Ok(())
     }
 
-    async fn dispose(&self, channel: &Channel, it: Disposition) {
+    async fn dispose(&mut self, channel: &Channel, it: Disposition) {
         if !it.settled && it.state.as_ref().is_none_or(|state| state.is_received()) {
             return;
         }
@@ -231,10 +274,22 @@ impl Reader<'_> {
                 ..it
             });
         }
+        let outcome =
+            settle::outcome(it.state.as_ref(), self.client.has_sent_token.load(Ordering::Relaxed));
         for ((_, id), (handle, receipt)) in found {
             if let Some(link) = self.links.get(&(number, handle)) {
-                link.dispose((!it.settled).then_some(id), receipt, it.state.as_ref()).await;
+                link.dispose(
+                    (!it.settled).then_some(id),
+                    receipt,
+                    outcome.clone(),
+                    it.state.as_ref(),
+                )
+                .await;
             }
+            if outcome.bytes() > limits::ENTRY_BYTES {
+                self.pay(outcome.bytes()).await;
+            }
+            consume_budget().await;
         }
     }
 

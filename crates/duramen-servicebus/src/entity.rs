@@ -7,7 +7,10 @@ pub(crate) mod create;
 
 use std::sync::Arc;
 
-use duramen_broker::labels::topic_name;
+use duramen_broker::labels::servicebus::name_of;
+pub(crate) use duramen_broker::labels::servicebus::{
+    DEAD_LETTERS, FORWARD, STATUS, SUBSCRIPTIONS, topic_of,
+};
 use duramen_broker::{BrokerError, Operation, Resource, Session, Source};
 use duramen_metadata::{Queue, Settings};
 use duramen_queue::Policy;
@@ -16,15 +19,8 @@ use percent_encoding::percent_decode_str;
 use crate::error::{Condition, Failure, persist};
 use crate::node::Node;
 
-pub(crate) const SUBSCRIPTIONS: &str = "/subscriptions/";
-pub(crate) const DEAD_LETTERS: &str = "/$deadletterqueue";
-
 /// Of a queue or a topic: its path as it was given.
 pub(crate) const NAME: &str = duramen_queue::keys::SERVICE_BUS_NAME;
-/// Of a queue or a topic: `Disabled`, `SendDisabled` or `ReceiveDisabled`.
-pub(crate) const STATUS: &str = "label.servicebus.status";
-/// Of a queue: the path of the entity that gets its new messages instead.
-pub(crate) const FORWARD: &str = "label.servicebus.forward";
 /// Of a topic: the longest time to live of its messages, in milliseconds.
 pub(crate) const TOPIC_TTL: &str = "label.servicebus.ttl";
 
@@ -35,16 +31,6 @@ pub(crate) fn path_of(address: &str) -> String {
     };
     let path = rest.split('?').next().and_then(|it| it.split_once('/')).unwrap_or_default().1;
     percent_decode_str(path).decode_utf8_lossy().trim_matches('/').to_owned()
-}
-
-/// Returns the topic that a queue, a topic or a subscription uses.
-pub(crate) fn topic_of(name: &str) -> String {
-    topic_name(
-        name.split_once(SUBSCRIPTIONS)
-            .filter(|_| !name.ends_with(DEAD_LETTERS))
-            .map_or(name, |(parent, _)| parent),
-        0,
-    )
 }
 
 /// Fails if the status forbids `Send` or `Receive`.
@@ -60,17 +46,8 @@ pub(crate) fn check_status(settings: &Settings, act: &str) -> Result<(), Failure
 impl Node {
     /// Returns a path in lower case. A queue or topic that another protocol has created keeps its case.
     pub(crate) fn name_of(&self, path: &str) -> String {
-        let mut name = path.to_ascii_lowercase();
-        let own =
-            &path[..name.find(SUBSCRIPTIONS).or_else(|| name.find("/$")).unwrap_or(name.len())];
-        let is_known = self.broker.housekeeping().with_metadata(|state| {
-            let knows = |name| state.queues().get(name).is_some() || state.topic(name).is_some();
-            knows(own) && !knows(&name[..own.len()])
-        });
-        if matches!(is_known, Ok(true)) {
-            name.replace_range(..own.len(), own);
-        }
-        name
+        let name = self.broker.housekeeping().with_metadata(|state| name_of(state, path));
+        name.unwrap_or_else(|_| path.to_ascii_lowercase())
     }
 }
 

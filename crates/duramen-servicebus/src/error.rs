@@ -18,6 +18,7 @@ const TEXT_BYTES: usize = 400;
 pub(crate) enum Condition {
     Decode,
     Framing,
+    FrameTooSmall,
     Forced,
     Argument,
     OutOfRange,
@@ -43,6 +44,7 @@ impl Condition {
     pub(crate) fn because(self, text: impl Into<String>) -> Failure {
         let mut text = text.into();
         text.truncate(text.floor_char_boundary(TEXT_BYTES));
+        text.shrink_to_fit();
         Failure { condition: self, text }
     }
 
@@ -51,6 +53,7 @@ impl Condition {
         match self {
             Self::Decode => ("amqp:decode-error", 400),
             Self::Framing => ("amqp:connection:framing-error", 400),
+            Self::FrameTooSmall => ("amqp:frame-size-too-small", 400),
             Self::Forced => ("amqp:connection:forced", 503),
             Self::Argument => ("com.microsoft:argument-error", 400),
             Self::OutOfRange => ("com.microsoft:argument-out-of-range", 400),
@@ -84,6 +87,14 @@ impl Failure {
     /// Clients look for these words.
     pub(crate) fn missing(name: &str) -> Self {
         Condition::NotFound.because(format!("The messaging entity '{name}' could not be found."))
+    }
+
+    pub(crate) fn no_memory() -> Self {
+        Condition::Busy.because("the memory for clients is in use")
+    }
+
+    pub(crate) fn link_closed() -> Self {
+        Condition::Forced.because("the link was closed before its long work was done")
     }
 
     pub(crate) fn to_wire(&self) -> Error {

@@ -16,7 +16,7 @@ use serde_amqp::Value;
 use serde_amqp::primitives::Timestamp;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
-pub(crate) use self::check::{content, length};
+pub(crate) use self::check::{Budget, content, length};
 use crate::error::{Condition, Failure};
 use crate::limits::FRAME_BYTES_MAX;
 
@@ -124,13 +124,13 @@ pub(crate) fn encode(value: &impl Serialize) -> Bytes {
 }
 
 /// Decodes one value, after checking its lengths and its depth.
-pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure> {
-    from_checked(&check::checked(bytes, false)?)
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8], budget: &mut Budget) -> Result<T, Failure> {
+    from_checked(&check::checked(bytes, false, budget)?)
 }
 
 /// The maps in a performative should have symbols as keys, but Microsoft's clients send strings.
-pub(crate) fn performative(bytes: &[u8]) -> Result<Performative, Failure> {
-    from_checked(&check::checked(bytes, true)?)
+pub(crate) fn performative(bytes: &[u8], budget: &mut Budget) -> Result<Performative, Failure> {
+    from_checked(&check::checked(bytes, true, budget)?)
 }
 
 fn from_checked<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure> {

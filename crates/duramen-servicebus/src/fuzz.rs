@@ -10,9 +10,11 @@ use serde_amqp::Value;
 use serde_amqp::primitives::Array;
 
 use crate::error::Failure;
-use crate::format::{self, BATCH_FORMAT, Layer, decode};
+use crate::format::{self, BATCH_FORMAT, Budget, Layer, decode};
 use crate::login::Signature;
 use crate::message::{Body, Message, Payload};
+use crate::rules::evaluate::Fixed;
+use crate::rules::{Evaluation, Rules};
 
 /// A value of one byte takes two hundred in a map, which a message and its record both have.
 const VALUES: MemoryLimit = MemoryLimit { base: 1 << 20, per_byte: 1_024 };
@@ -56,6 +58,10 @@ pub const DECODERS: &[Decoder] = &[
     },
 ];
 
+const fn budget() -> Budget {
+    Budget::new(crate::limits::VALUES_MAX)
+}
+
 const fn verdict(is_accepted: bool) -> Verdict {
     if is_accepted { Verdict::Accepted } else { Verdict::Refused }
 }
@@ -65,12 +71,12 @@ fn frame(bytes: &[u8]) -> Result<Performative, Failure> {
         format::split_frame(&mut BytesMut::from(bytes), Layer::Amqp)?.unwrap_or_default();
     let value = &body[..format::length(&body)?];
     drop((
-        decode::<SaslInit>(value),
-        decode::<Declare>(value),
-        decode::<Discharge>(value),
-        decode::<Value>(value),
+        decode::<SaslInit>(value, &mut budget()),
+        decode::<Declare>(value, &mut budget()),
+        decode::<Discharge>(value, &mut budget()),
+        decode::<Value>(value, &mut budget()),
     ));
-    format::performative(value)
+    format::performative(value, &mut budget())
 }
 
 fn described(code: u64, fields: Vec<Value>) -> Value {
@@ -123,11 +129,12 @@ fn frames() -> Vec<Vec<u8>> {
 
 fn message(bytes: &[u8]) -> Verdict {
     let bytes = Bytes::copy_from_slice(bytes);
-    drop(Payload { format: BATCH_FORMAT, bytes: bytes.clone() }.messages());
-    let Ok(sent) = Message::parse(bytes) else { return Verdict::Refused };
-    drop(sent.body.value().and_then(|it| decode::<Value>(&it)));
+    drop(Payload { format: BATCH_FORMAT, bytes: bytes.clone() }.messages(&mut budget()));
+    let Ok(sent) = Message::parse(bytes, &mut budget()) else { return Verdict::Refused };
+    drop(sent.body.value().and_then(|it| decode::<Value>(&it, &mut budget())));
     match Message::parse(
-        Message::from_record(&sent.to_record(Timestamp::EPOCH, None)).encode().into(),
+        Message::from_record(&sent.to_record(Timestamp::EPOCH, None, false)).encode().into(),
+        &mut budget(),
     ) {
         Ok(received) if received.application != sent.application => {
             Verdict::Broken("a property has changed")
@@ -161,12 +168,12 @@ const RULE: &str = r#"{"if":{"sql":["'ab' LIKE 'a%' ESCAPE '!' AND -@n * 2.5 NOT
 
 fn rule(bytes: &[u8]) -> Verdict {
     let label = (crate::rules::default_label().0, String::from_utf8_lossy(bytes).into_owned());
-    let matches = crate::rules::Rules::of(&[label].into()).apply_with(
-        &Message::default(),
-        &|| 0,
-        &String::new,
-    );
-    verdict(matches.is_unchanged || !matches.changed.is_empty())
+    let rules = Rules::of(&[label].into());
+    let message = Message::default();
+    let mut evaluation = Evaluation::new(&Fixed);
+    let rule =
+        rules.filters.iter().chain(&rules.actions).find(|it| it.matches(&message, &mut evaluation));
+    verdict(rule.map(|it| it.copy(&message, &mut evaluation)).is_some())
 }
 
 const XML: &str = r#"<entry><content><QueueDescription><LockDuration>PT1M0.5S</LockDuration><UserMetadata>&lt;&#65;</UserMetadata><Filter i:type="CorrelationFilter"><Properties><KeyValueOfstringanyType><Key>k</Key><Value i:type="x:int">1</Value></KeyValueOfstringanyType></Properties></Filter></QueueDescription></content></entry>"#;

@@ -9,7 +9,7 @@ use serde_amqp::primitives::{Array, Symbol};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 
 use crate::error::{Condition, Failure, persist};
-use crate::format::{AMQP_HEADER, Frames, Layer, SASL_HEADER, decode, put_frame};
+use crate::format::{AMQP_HEADER, Budget, Frames, Layer, SASL_HEADER, decode, put_frame};
 use crate::limits;
 use crate::node::Node;
 
@@ -22,6 +22,7 @@ pub(crate) async fn run(
     output: &mut (impl AsyncWrite + Unpin),
 ) -> Result<(Open, Session), Failure> {
     persist(|| async { node.check_ready() }).await?;
+    let budget = &mut Budget::new(limits::CONTROL_VALUES_MAX);
     let mut out = start.to_vec();
     let session = if start == SASL_HEADER {
         let offered = ["MSSBCBS", "PLAIN", "ANONYMOUS"]
@@ -35,7 +36,8 @@ pub(crate) async fn run(
             &[],
         );
         flush(output, &mut out).await?;
-        let session = log_in(node, remote, decode(&frames.next(Layer::Sasl).await?.1)?).await;
+        let session =
+            log_in(node, remote, decode(&frames.next(Layer::Sasl).await?.1, budget)?).await;
         let code = match &session {
             Ok(_) => SaslCode::Ok,
             Err(error) if error.kind() == ErrorKind::Retry => SaslCode::SysTemp,
@@ -53,7 +55,7 @@ pub(crate) async fn run(
         node.broker.gate().login_with_certificate(remote)?
     };
     flush(output, &mut out).await?;
-    let theirs: Open = decode(&frames.next(Layer::Amqp).await?.1)?;
+    let theirs: Open = decode(&frames.next(Layer::Amqp).await?.1, budget)?;
     put_frame(&mut out, Layer::Amqp, 0, &open(node, &theirs), &[]);
     flush(output, &mut out).await?;
     Ok((theirs, session))

@@ -17,6 +17,7 @@ mod limits;
 mod link;
 mod login;
 mod management;
+mod memory;
 mod message;
 mod node;
 mod outbox;
@@ -24,5 +25,6 @@ mod routing;
 mod rules;
 mod settle;
 mod transaction;
+mod work;
 
 pub use node::guest;

@@ -20,8 +20,50 @@ pub(crate) const BATCH_MESSAGES_MAX: usize = 4_500;
 /// Nesting of values. Their decoder is recursive.
 pub(crate) const DEPTH_MAX: usize = 16;
 
-/// Values that are decoded at once. One of a single byte takes a hundred in memory.
+/// Values and sections of one message or request.
 pub(crate) const VALUES_MAX: usize = 50_000;
+
+/// Values of a performative. The largest has the properties that a settlement changes.
+pub(crate) const FRAME_VALUES_MAX: usize = 4_096;
+
+/// Values of a performative before a login, and of a request for a login or a transaction.
+pub(crate) const CONTROL_VALUES_MAX: usize = 256;
+
+/// Elements without a size, such as `true`, in the arrays of one section. They take no bytes on the wire.
+pub(crate) const EMPTY_ELEMENTS_MAX: usize = 1_000;
+
+/// Memory of a decoded value. A list with one element has room for four, of 72 bytes each.
+pub(crate) const VALUE_BYTES: usize = 320;
+
+/// Memory of a running request without its values and its reply.
+pub(crate) const REQUEST_BYTES: usize = 8 << 10;
+
+/// Memory that a client without a login can take even while the node is busy: two links and a token.
+pub(crate) const LOGIN_BYTES: usize = 32 << 10;
+
+/// Memory of a channel, a transaction or a token, without its texts.
+pub(crate) const ENTRY_BYTES: usize = 512;
+
+/// Work that counts as one request, and after which other tasks run. It takes about a millisecond.
+pub(crate) const SLICE_WORK: usize = 256 << 10;
+
+/// The work of finding a value or a subscription's rules, or of parsing a byte of a rule.
+pub(crate) const LOOKUP_WORK: usize = 64;
+
+/// Routing up to this much work always finishes, even on a slow node or after its link has closed.
+pub(crate) const LONG_WORK: usize = 64 * SLICE_WORK;
+
+/// How long the slices of longer routing may take together. Waits do not count.
+pub(crate) const ROUTING_TIME: Duration = Duration::from_secs(2);
+
+/// Memory that routing may hold while it waits for its charge. Ordinary messages add less in a slice.
+pub(crate) const WAITING_BYTES: usize = 256 << 10;
+
+/// Memory of the parsed rules that a node keeps: about 15,000 ordinary ones.
+pub(crate) const PARSED_RULES_BYTES_MAX: usize = 16 << 20;
+
+/// Memory of a parsed token of a rule, without its text.
+pub(crate) const RULE_PART_BYTES: usize = 256;
 
 /// Memory of the records that one transfer becomes, with the copies of rules and forwarding.
 pub(crate) const ROUTED_BYTES_MAX: usize = 32 << 20;
@@ -118,6 +160,12 @@ pub(crate) const RULE_ACTIONS_MAX: usize = 32;
 
 /// Size of an XML request. The largest useful one has a rule that fills the labels of a queue.
 pub(crate) const XML_BYTES_MAX: usize = 64 << 10;
+
+/// Tags of an XML request. A parameter of a rule has six, in at least 80 bytes.
+pub(crate) const XML_TAGS_MAX: usize = 5_000;
+
+/// Size of a page of a list. Only labels that another protocol has set can exceed it.
+pub(crate) const PAGE_BYTES_MAX: usize = 8 << 20;
 
 /// Nesting of XML. The parameters of a subscription's first rule are at level 8.
 pub(crate) const XML_DEPTH_MAX: usize = 12;

@@ -35,7 +35,7 @@ pub(crate) struct Link {
     /// The client's handle.
     their_handle: u32,
     /// The entity or service at our end.
-    path: String,
+    pub(crate) path: String,
     /// The address at the client's end.
     their_address: Option<String>,
     /// Our `attach`, until it is sent.
@@ -105,7 +105,7 @@ impl Link {
         })
     }
 
-    fn client(&self) -> &Client {
+    pub(crate) fn client(&self) -> &Client {
         &self.channel.client
     }
 
@@ -139,7 +139,7 @@ impl Link {
         self.channel.free_handle(self.handle);
     }
 
-    fn has_left(&self) -> bool {
+    pub(crate) fn has_left(&self) -> bool {
         self.left.borrow().is_some()
     }
 

@@ -14,6 +14,7 @@ use ring::hmac;
 use crate::entity::path_of;
 use crate::error::{Condition, Failure};
 use crate::limits;
+use crate::memory::Share;
 use crate::node::Node;
 
 const SCHEME: &str = "SharedAccessSignature ";
@@ -44,10 +45,10 @@ impl Grant {
 
 /// The grants of a connection, by the paths for which its client has given them.
 #[derive(Debug, Default)]
-pub(crate) struct Logins(BTreeMap<String, Grant>);
+pub(crate) struct Logins(BTreeMap<String, (Grant, Share)>);
 
 impl Logins {
-    pub(crate) fn add(&mut self, path: &str, grant: Grant) -> Result<(), Failure> {
+    pub(crate) fn add(&mut self, node: &Node, path: &str, grant: Grant) -> Result<(), Failure> {
         let path = path.to_ascii_lowercase();
         if path.len() > limits::ADDRESS_BYTES_MAX || !grant.covers(&path) {
             return Err(Condition::Unauthorized.because("the token was signed for another entity"));
@@ -55,7 +56,12 @@ impl Logins {
         if self.0.len() >= limits::LINKS_MAX.into() && !self.0.contains_key(&path) {
             return Err(Condition::Limit.because("the connection has too many tokens"));
         }
-        self.0.insert(path, grant);
+        // A renewal must not fail for lack of memory.
+        let charge = match self.0.remove(&path) {
+            Some((_, charge)) => charge,
+            None => node.charge(limits::ENTRY_BYTES + 2 * path.len())?,
+        };
+        self.0.insert(path, (grant, charge));
         Ok(())
     }
 
@@ -64,11 +70,16 @@ impl Logins {
         let path = path.to_ascii_lowercase();
         let paths =
             std::iter::successors(Some(&*path), |it| Some(it.rsplit_once('/')?.0)).chain([""]);
-        let grant = paths.filter_map(|it| self.0.get(it)).find(|it| it.is_valid(now));
+        let grant = paths.filter_map(|it| Some(&self.0.get(it)?.0)).find(|it| it.is_valid(now));
         grant.map(|it| it.session.for_call("")).ok_or_else(|| {
             Condition::Unauthorized
                 .because(format!("the connection has no valid token for '{path}'"))
         })
+    }
+
+    /// Returns the session that pays for work which concerns no entity.
+    pub(crate) fn payer(&self) -> Option<Session> {
+        self.0.values().next().map(|(it, _)| it.session.for_call(""))
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -77,7 +88,7 @@ impl Logins {
 
     /// Forgets the grants that have ended. Returns whether the last one was among them.
     pub(crate) fn have_ended(&mut self, now: Timestamp) -> bool {
-        self.0.extract_if(.., |_, it| !it.is_valid(now)).count() > 0 && self.0.is_empty()
+        self.0.extract_if(.., |_, (it, _)| !it.is_valid(now)).count() > 0 && self.0.is_empty()
     }
 }
 

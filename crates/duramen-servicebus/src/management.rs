@@ -2,6 +2,7 @@
 
 mod locks;
 mod messages;
+mod request;
 mod schedule;
 
 use std::sync::atomic::Ordering;
@@ -10,10 +11,12 @@ use duramen_broker::Session;
 use duramen_env::panics::lock;
 use serde_amqp::Value;
 
+pub(crate) use self::request::Request;
 use crate::client::Client;
 use crate::entity::{Entity, Use, path_of};
 use crate::error::{Condition, Failure};
-use crate::format::{as_integer, as_text, decode, field};
+use crate::format::{as_integer, as_text, field};
+use crate::link::Link;
 use crate::message::{Body, Message};
 use crate::{limits, rules, transaction};
 
@@ -59,21 +62,20 @@ const DONE: Answer = Ok(Some(Value::Null));
 
 /// Executes a request, and returns the encoded reply.
 pub(crate) async fn reply(
-    client: &Client,
-    (service, path): (Service, &str),
-    request: &Message,
+    link: &Link,
+    service: Service,
+    request: &Request,
     transaction: Option<&[u8]>,
 ) -> Vec<u8> {
+    let client = link.client();
     let (answer, [code, description]) = match service {
         Service::Tokens => {
-            (put_token(client, request).await, ["status-code", "status-description"])
+            (put_token(client, &request.message).await, ["status-code", "status-description"])
         }
-        _ => {
-            (manage(client, path, request, transaction).await, ["statusCode", "statusDescription"])
-        }
+        _ => (manage(link, request, transaction).await, ["statusCode", "statusDescription"]),
     };
     let mut reply = Message::default();
-    reply.properties.correlation_id = request.properties.message_id.clone();
+    reply.properties.correlation_id = request.message.properties.message_id.clone();
     let (status, text, body) = match answer {
         Ok(body) => (if body.is_some() { 200 } else { 204 }, "OK".to_owned(), body),
         Err(failure) => {
@@ -95,6 +97,10 @@ fn property<'a>(request: &'a Message, name: &str) -> &'a str {
     request.application.get(name).and_then(as_text).unwrap_or_default()
 }
 
+fn operation(request: &Message) -> &str {
+    property(request, "operation").trim_start_matches("com.microsoft:")
+}
+
 fn unknown(operation: &str) -> Failure {
     Condition::NotImplemented.because(format!("the operation '{operation}' is not supported"))
 }
@@ -105,21 +111,19 @@ async fn put_token(client: &Client, request: &Message) -> Answer {
     };
     let grant = client.node.log_in(&client.remote, &String::from_utf8_lossy(token)).await?;
     grant.session.requests().pay(1).await;
-    lock(&client.logins).add(&path_of(property(request, "name")), grant)?;
+    lock(&client.logins).add(&client.node, &path_of(property(request, "name")), grant)?;
     client.has_sent_token.store(true, Ordering::Relaxed);
     DONE
 }
 
-async fn manage(
-    client: &Client,
-    path: &str,
-    request: &Message,
-    transaction: Option<&[u8]>,
-) -> Answer {
+async fn manage(link: &Link, request: &Request, transaction: Option<&[u8]>) -> Answer {
+    let client = link.client();
+    let path = &link.path;
     let user = client.session(path)?;
     user.requests().admit(1).await?;
-    let call = Call { client, user, path, body: decode(&request.body.value()?)? };
-    match property(request, "operation").trim_start_matches("com.microsoft:") {
+    let body = request.body.as_ref().map_err(Failure::clone)?;
+    let call = Call { link, client, user, path, body };
+    match operation(&request.message) {
         "update-disposition" => {
             call.update_disposition(transaction).await?;
             if let Some(id) = transaction {
@@ -140,7 +144,7 @@ async fn manage(
         "cancel-scheduled-message" => call.unschedule().await,
         operation @ ("add-rule" | "remove-rule" | "enumerate-rules") => {
             let entity = call.entity().await?;
-            Box::pin(rules::manage(&client.node, &call.user, entity.name(), operation, &call.body))
+            Box::pin(rules::manage(&client.node, &call.user, entity.name(), operation, body))
                 .await
                 .map(Some)
         }
@@ -150,10 +154,11 @@ async fn manage(
 
 /// A request to an entity.
 struct Call<'a> {
+    link: &'a Link,
     client: &'a Client,
     user: Session,
     path: &'a str,
-    body: Value,
+    body: &'a Value,
 }
 
 fn invalid(name: &str) -> Failure {
@@ -170,17 +175,17 @@ impl Call<'_> {
     }
 
     fn text(&self, name: &str) -> Option<&str> {
-        field(&self.body, name).and_then(as_text)
+        field(self.body, name).and_then(as_text)
     }
 
     fn number<T: TryFrom<i64>>(&self, name: &str) -> Result<T, Failure> {
-        field(&self.body, name)
+        field(self.body, name)
             .and_then(|it| as_integer(it)?.try_into().ok())
             .ok_or_else(|| invalid(name))
     }
 
     fn list<T>(&self, name: &str, read: impl Fn(&Value) -> Option<T>) -> Result<Vec<T>, Failure> {
-        let items = match field(&self.body, name) {
+        let items = match field(self.body, name) {
             Some(Value::Array(it)) => &it.0,
             Some(Value::List(it)) => it,
             _ => return Err(invalid(name)),

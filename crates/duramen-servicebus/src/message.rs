@@ -11,10 +11,11 @@ use serde_amqp::primitives::OrderedMap;
 pub(crate) use self::record::property_changes;
 pub(crate) use self::shown::{DEAD_DESCRIPTION, DEAD_REASON, Shown, after};
 use crate::error::{Condition, Failure};
-use crate::format::{self, BATCH_FORMAT, as_text, decode};
+use crate::format::{self, BATCH_FORMAT, Budget, as_text, decode};
 use crate::limits::{BATCH_MESSAGES_MAX, PROPERTIES_BYTES_MAX};
 
 pub(crate) const SCHEDULED: &str = "x-opt-scheduled-enqueue-time";
+pub(crate) const PARTITION_KEY: &str = "x-opt-partition-key";
 
 const HEADER: u8 = 0x70;
 const DELIVERY_ANNOTATIONS: u8 = 0x71;
@@ -46,7 +47,7 @@ pub(crate) struct Payload {
 }
 
 impl Payload {
-    pub(crate) fn messages(&self) -> Result<Vec<Bytes>, Failure> {
+    pub(crate) fn messages(&self, budget: &mut Budget) -> Result<Vec<Bytes>, Failure> {
         let (mut rest, mut all) = (self.bytes.clone(), Vec::new());
         match self.format {
             0 => return Ok(vec![rest]),
@@ -56,7 +57,7 @@ impl Payload {
                     .because(format!("the message format {other:#x} is not supported")));
             }
         }
-        while let Some(section) = Section::split(&mut rest)? {
+        while let Some(section) = Section::split(&mut rest, budget)? {
             match (section.code, section.as_body()) {
                 (_, Some(Body::Data(message))) => all.push(message),
                 (..DATA | FOOTER, _) => {}
@@ -82,6 +83,8 @@ pub(crate) struct Message {
     pub(crate) body: Body,
     /// The rules that have made this copy. The duplicate window tells copies apart by them.
     pub(crate) copy_of: String,
+    /// The memory of its decoded sections.
+    pub(crate) memory_bytes: usize,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -105,9 +108,9 @@ impl Body {
         Self::Sections([&[0, 0x53, VALUE], &*format::encode(value)].concat().into())
     }
 
-    fn parse(all: Bytes) -> Result<Self, Failure> {
+    fn parse(all: Bytes, budget: &mut Budget) -> Result<Self, Failure> {
         let mut rest = all.clone();
-        while let Some(section) = Section::split(&mut rest)? {
+        while let Some(section) = Section::split(&mut rest, budget)? {
             if section.code < DATA {
                 return Err(malformed());
             }
@@ -121,7 +124,7 @@ impl Body {
     /// Returns the encoded value in the body of a request.
     pub(crate) fn value(&self) -> Result<Bytes, Failure> {
         let section = match self {
-            Self::Sections(all) => Section::split(&mut all.clone())?,
+            Self::Sections(all) => Section::split(&mut all.clone(), &mut Budget::new(1))?,
             _ => None,
         };
         section
@@ -144,10 +147,10 @@ impl Body {
 }
 
 impl Message {
-    pub(crate) fn parse(bytes: Bytes) -> Result<Self, Failure> {
+    pub(crate) fn parse(bytes: Bytes, budget: &mut Budget) -> Result<Self, Failure> {
         let (mut message, mut body, mut rest) = (Self::default(), 0..0, bytes.clone());
         // Python's client puts some annotations after the body.
-        while let Some(section) = Section::split(&mut rest)? {
+        while let Some(section) = Section::split(&mut rest, budget)? {
             let end = bytes.len() - rest.len();
             if section.code >= DATA {
                 if !body.is_empty() && body.end + section.whole.len() != end {
@@ -162,13 +165,13 @@ impl Message {
                 )));
             }
             match section.code {
-                HEADER => message.header = decode(&section.whole)?,
-                DELIVERY_ANNOTATIONS => message.delivery_annotations = section.map()?,
-                ANNOTATIONS => message.annotations = section.map()?,
-                PROPERTIES => message.properties = decode(&section.whole)?,
+                HEADER => message.header = decode(&section.whole, budget)?,
+                DELIVERY_ANNOTATIONS => message.delivery_annotations = section.map(budget)?,
+                ANNOTATIONS => message.annotations = section.map(budget)?,
+                PROPERTIES => message.properties = decode(&section.whole, budget)?,
                 _ => {
                     message.application = section
-                        .map()?
+                        .map(budget)?
                         .into_iter()
                         .map(|(key, value)| Some((as_text(&key)?.to_owned(), value)))
                         .collect::<Option<_>>()
@@ -176,7 +179,8 @@ impl Message {
                 }
             }
         }
-        Ok(Self { body: Body::parse(bytes.slice(body))?, ..message })
+        let body = Body::parse(bytes.slice(body), budget)?;
+        Ok(Self { body, memory_bytes: budget.memory_bytes(), ..message })
     }
 
     pub(crate) fn annotation(&self, name: &str) -> Option<&Value> {
@@ -233,10 +237,11 @@ struct Section {
 }
 
 impl Section {
-    fn split(rest: &mut Bytes) -> Result<Option<Self>, Failure> {
+    fn split(rest: &mut Bytes, budget: &mut Budget) -> Result<Option<Self>, Failure> {
         if rest.is_empty() {
             return Ok(None);
         }
+        budget.count(1)?;
         let whole = rest.split_to(format::length(rest)?);
         let described = whole.strip_prefix(&[0]).ok_or_else(malformed)?;
         let code = match format::content(described) {
@@ -251,8 +256,8 @@ impl Section {
         Ok(Some(Self { code, value: whole.slice(1 + format::length(described)?..), whole }))
     }
 
-    fn map(&self) -> Result<OrderedMap<Value, Value>, Failure> {
-        Ok(decode::<Option<_>>(&self.value)?.unwrap_or_default())
+    fn map(&self, budget: &mut Budget) -> Result<OrderedMap<Value, Value>, Failure> {
+        Ok(decode::<Option<_>>(&self.value, budget)?.unwrap_or_default())
     }
 
     fn as_body(&self) -> Option<Body> {

@@ -1,33 +1,49 @@
 //! What all connections of a node share.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use duramen_auth::Mode;
-use duramen_broker::{Broker, BrokerError};
+use duramen_broker::{Broker, BrokerError, Turns};
 use duramen_env::{Boxed, Env};
-use duramen_net::{Guest, Opened, http1};
+use duramen_net::{Account, Charge, Guest, Opened, http1};
 use duramen_types::FeatureLevel;
 use tokio::sync::watch;
 
-use crate::connection;
 use crate::error::Failure;
 use crate::format::{AMQP_HEADER, SASL_HEADER};
+use crate::memory::Share;
+use crate::{connection, rules};
 
 /// Returns the protocol for the AMQP port. With `creates_entities`, a node without security creates
 /// an entity at its first use.
 #[must_use]
 pub fn guest(env: &Env, broker: &Arc<Broker>, creates_entities: bool) -> Arc<dyn Guest> {
     let creates_entities = creates_entities && broker.gate().security_mode() == Mode::Off;
-    Arc::new(Node { env: env.clone(), broker: Arc::clone(broker), creates_entities })
+    Arc::new(Node {
+        env: env.clone(),
+        broker: Arc::clone(broker),
+        creates_entities,
+        rules: Mutex::default(),
+        turns: Turns::default(),
+        memory: Arc::new(Mutex::new(Account::open(broker.client_memory()).empty())),
+    })
 }
 
 pub(crate) struct Node {
     pub(crate) env: Env,
     pub(crate) broker: Arc<Broker>,
     pub(crate) creates_entities: bool,
+    pub(crate) rules: Mutex<rules::Cache>,
+    pub(crate) turns: Turns,
+    memory: Arc<Mutex<Charge>>,
 }
 
 impl Node {
+    /// Charges memory without making a connection look stalled.
+    pub(crate) fn charge(&self, bytes: usize) -> Result<Share, Failure> {
+        Share::take(&self.memory, bytes)
+    }
+
     /// A node that has not caught up would route by old rules.
     pub(crate) fn check_ready(&self) -> Result<(), BrokerError> {
         self.broker.ready().map_err(|reason| BrokerError::Starting { reason })

@@ -5,11 +5,13 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use duramen_env::panics::lock;
+use fe2o3_amqp_types::performatives::Close;
 use serde::Serialize;
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
+use crate::error::{Condition, Failure};
 use crate::format::{HEARTBEAT, Layer, put_frame};
 use crate::limits;
 
@@ -18,6 +20,9 @@ pub(crate) struct Outbox {
     state: Mutex<State>,
     filled: Notify,
     emptied: Notify,
+    /// The client's limit on the size of frames.
+    frame_bytes: usize,
+    overflowed: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -26,7 +31,21 @@ struct State {
     is_closed: bool,
 }
 
+fn overflow() -> Failure {
+    Condition::FrameTooSmall.because("an answer does not fit the client's max-frame-size")
+}
+
 impl Outbox {
+    pub(crate) fn new(frame_bytes: usize) -> Self {
+        Self { frame_bytes, ..Self::default() }
+    }
+
+    /// Completes when the outbox has closed because a frame was too large for the client.
+    pub(crate) async fn overflowed(&self) -> Failure {
+        self.overflowed.notified().await;
+        overflow()
+    }
+
     pub(crate) fn send(&self, channel: u16, performative: &impl Serialize, payload: &[u8]) {
         let mut state = lock(&self.state);
         if state.is_closed {
@@ -35,7 +54,15 @@ impl Outbox {
         if state.bytes.is_empty() {
             self.filled.notify_one();
         }
+        let start = state.bytes.len();
         put_frame(&mut state.bytes, Layer::Amqp, channel, performative, payload);
+        if state.bytes.len() - start > self.frame_bytes {
+            state.bytes.truncate(start);
+            let close = Close { error: Some(overflow().to_wire()) };
+            put_frame(&mut state.bytes, Layer::Amqp, 0, &close, &[]);
+            state.is_closed = true;
+            self.overflowed.notify_one();
+        }
     }
 
     /// Waits until fewer bytes are unwritten.

@@ -1,6 +1,7 @@
 //! The rules of subscriptions, which select and change messages when they are sent.
 
-mod evaluate;
+mod cache;
+pub(crate) mod evaluate;
 pub(crate) mod format;
 mod parse;
 mod requests;
@@ -11,30 +12,31 @@ mod system;
 mod tests;
 mod tokens;
 
-use duramen_env::Env;
 use duramen_metadata::Settings;
 
-use self::evaluate::Evaluation;
-use self::format::{Filter, Rule};
+pub(crate) use self::cache::Cache;
+pub(crate) use self::evaluate::Evaluation;
+use self::format::{Filter, Rule, Sql};
 use self::parse::{Expression, Statement};
 pub(crate) use self::requests::manage;
 use self::scalar::Scalar;
+use crate::limits::RULE_PART_BYTES;
 use crate::message::Message;
 
 pub(crate) const DEFAULT: &str = "$Default";
 
 /// The parsed rules of a subscription.
-pub(crate) struct Rules(Vec<Program>);
-
-/// What a subscription gets of a message.
-pub(crate) struct Matches {
-    /// Whether a rule without an action matches.
-    pub(crate) is_unchanged: bool,
-    /// A copy for each matching rule with an action.
-    pub(crate) changed: Vec<Message>,
+#[derive(Default)]
+pub(crate) struct Rules {
+    /// The rules without an action. The subscription gets a message once if any of them matches.
+    pub(crate) filters: Vec<Program>,
+    /// The rules with an action. Each makes its own copy.
+    pub(crate) actions: Vec<Program>,
+    pub(crate) memory_bytes: usize,
 }
 
-struct Program {
+/// A parsed rule.
+pub(crate) struct Program {
     name: String,
     filter: Expression,
     action: Option<Vec<Statement>>,
@@ -51,48 +53,51 @@ impl Program {
         let action = rule.action.as_ref().map(parse::action).transpose()?;
         Ok(Self { name: name.to_owned(), filter, action })
     }
+
+    pub(crate) fn matches(&self, message: &Message, evaluation: &mut Evaluation<'_>) -> bool {
+        evaluation.value(&self.filter, message) == Ok(Scalar::Bool(true))
+    }
+
+    /// Returns the copy that the action makes of a message.
+    pub(crate) fn copy(&self, message: &Message, evaluation: &mut Evaluation<'_>) -> Message {
+        let action = self.action.as_deref().unwrap_or_default();
+        let mut copy = evaluation.changed(action, message).unwrap_or_else(|error| {
+            let mut copy = message.clone();
+            copy.application.insert("RuleError".to_owned(), error.into());
+            copy
+        });
+        copy.application.insert("RuleName".to_owned(), self.name.as_str().into());
+        copy.copy_of.extend(["/", &self.name]);
+        copy
+    }
 }
 
 impl Rules {
     /// Parses the labels of a queue. An invalid rule matches no message.
     pub(crate) fn of(settings: &Settings) -> Self {
-        Self(format::rules(settings).filter_map(|(name, it)| Program::of(name, &it).ok()).collect())
-    }
-
-    pub(crate) fn apply(&self, message: &Message, env: &Env) -> Matches {
-        let new_id = || duramen_broker::random_id(&*env.random);
-        self.apply_with(message, &|| env.clock.now().as_millis(), &new_id)
-    }
-
-    /// Like [`Self::apply`], with sources of the time and of GUIDs.
-    pub(crate) fn apply_with(
-        &self,
-        message: &Message,
-        now_ms: &dyn Fn() -> i64,
-        new_id: &dyn Fn() -> String,
-    ) -> Matches {
-        let mut matches = Matches { is_unchanged: false, changed: Vec::new() };
-        for Program { name, filter, action } in &self.0 {
-            let mut evaluation = Evaluation::new(now_ms, new_id);
-            if (matches.is_unchanged && action.is_none())
-                || evaluation.value(filter, message) != Ok(Scalar::Bool(true))
-            {
-                continue;
+        let memory_bytes = 2 * RULE_PART_BYTES + duramen_types::label::bytes(settings);
+        let mut all = Self { memory_bytes, ..Self::default() };
+        for (name, rule) in format::rules(settings) {
+            let Ok(program) = Program::of(name, &rule) else { continue };
+            all.memory_bytes += RULE_PART_BYTES * count_parts(&rule);
+            match program.action {
+                Some(_) => all.actions.push(program),
+                None => all.filters.push(program),
             }
-            let Some(action) = action else {
-                matches.is_unchanged = true;
-                continue;
-            };
-            let mut copy = evaluation.changed(action, message).unwrap_or_else(|error| {
-                let mut copy = message.clone();
-                copy.application.insert("RuleError".to_owned(), error.into());
-                copy
-            });
-            copy.application.insert("RuleName".to_owned(), name.as_str().into());
-            matches.changed.push(copy);
         }
-        matches
+        all
     }
+}
+
+/// Returns the number of a rule's tokens and compared properties.
+fn count_parts(rule: &Rule) -> usize {
+    let tokens = |sql: &Sql| tokens::split(&sql.0).map_or(0, |all| all.len());
+    let of_filter = match &rule.filter {
+        Filter::True | Filter::False => 1,
+        Filter::Sql(sql) => tokens(sql),
+        Filter::Correlation(system, user) => system.len() + user.len(),
+    };
+    of_filter + rule.action.as_ref().map_or(0, tokens)
 }
 
 /// Returns the label of the rule `$Default`, which accepts all messages.

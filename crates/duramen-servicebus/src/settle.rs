@@ -4,7 +4,7 @@ use duramen_broker::{OutputTopic, Receipt, Session};
 use duramen_env::panics::lock;
 use duramen_queue::{Fate, Outcome, Settled};
 use fe2o3_amqp_types::definitions::Fields;
-use fe2o3_amqp_types::messaging::{Accepted, DeliveryState};
+use fe2o3_amqp_types::messaging::{Accepted, DeliveryState, Modified, Rejected, Released};
 use serde_amqp::Value;
 use tokio::time::{Instant, sleep};
 
@@ -23,7 +23,8 @@ pub(crate) fn lock_lost(has_sessions: bool) -> Failure {
         .because("the lock has expired, or the message has already been removed from the queue")
 }
 
-pub(crate) fn outcome(state: Option<&DeliveryState>) -> Verdict {
+/// The clients of Service Bus abandon a message without `delivery-failed`.
+pub(crate) fn outcome(state: Option<&DeliveryState>, is_service_bus: bool) -> Verdict {
     fn entries(fields: Option<&Fields>) -> Vec<(&str, &Value)> {
         fields
             .into_iter()
@@ -38,10 +39,16 @@ pub(crate) fn outcome(state: Option<&DeliveryState>) -> Verdict {
         }
         Some(DeliveryState::Modified(it)) => {
             let fate = if it.undeliverable_here == Some(true) { Fate::Defer } else { Fate::Retry };
-            Outcome::Return(property_changes(entries(it.message_annotations.as_ref())), fate)
+            let changes = property_changes(entries(it.message_annotations.as_ref()));
+            let has_failed = is_service_bus || it.delivery_failed == Some(true);
+            // A release cannot change the message.
+            if fate == Fate::Retry && !has_failed && changes.is_empty() {
+                return Outcome::Release;
+            }
+            Outcome::Return(changes, fate)
         }
         Some(DeliveryState::TransactionalState(it)) => {
-            outcome(it.outcome.clone().map(DeliveryState::from).as_ref())
+            outcome(it.outcome.clone().map(DeliveryState::from).as_ref(), is_service_bus)
         }
         _ => Outcome::Release,
     }
@@ -61,13 +68,12 @@ pub(crate) fn dead_letter(mut properties: Vec<(&str, &Value)>) -> Verdict {
 /// Returns the state that confirms an outcome. Java expects its own kind of state, and the other
 /// clients take a rejection with an error for a failure.
 pub(crate) fn confirmation(state: Option<&DeliveryState>) -> DeliveryState {
-    let mut state = state.cloned().unwrap_or(DeliveryState::Accepted(Accepted {}));
-    match &mut state {
-        DeliveryState::Rejected(it) => it.error = None,
-        DeliveryState::Modified(it) => it.message_annotations = None,
-        _ => {}
+    match state {
+        None | Some(DeliveryState::Accepted(_)) => Accepted {}.into(),
+        Some(DeliveryState::Rejected(_)) => Rejected { error: None }.into(),
+        Some(DeliveryState::Modified(it)) => Modified { message_annotations: None, ..*it }.into(),
+        Some(_) => Released {}.into(),
     }
-    state
 }
 
 /// Returns one result for each outcome.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use duramen_broker::Receipt;
 use duramen_env::panics::lock;
+use duramen_net::Charge;
 use duramen_queue::Outcome;
 use duramen_queue::limits::SETTLE_BYTES_MAX;
 use fe2o3_amqp_types::messaging::{Accepted, DeliveryState};
@@ -14,20 +15,22 @@ use tokio::time::Instant;
 use crate::client::Client;
 use crate::entity::{Entity, Use};
 use crate::error::{Condition, Failure};
-use crate::format::decode;
-use crate::limits;
+use crate::format::{Budget, decode};
+use crate::link::Link;
+use crate::memory::Share;
 use crate::message::{Message, Payload};
 use crate::routing::{Routed, Router};
 use crate::settle::{self, Verdict};
+use crate::{limits, work};
 
 /// The open transactions of a connection. One that has failed keeps only its error.
 #[derive(Default)]
-pub(crate) struct Transactions(BTreeMap<Vec<u8>, (Instant, Result<Work, Failure>)>);
+pub(crate) struct Transactions(BTreeMap<Vec<u8>, (Instant, Result<Work, Failure>, Share)>);
 
 /// What a commit does. The settlement and each send have the path of their link.
 #[derive(Default)]
 struct Work {
-    settlement: Option<(String, Receipt, Verdict)>,
+    settlement: Option<(String, Receipt, Verdict, (Charge, Share))>,
     sends: Vec<(String, Payload)>,
     /// The requests that have arrived, but have not succeeded.
     requests: i64,
@@ -71,14 +74,20 @@ impl Transactions {
 
     pub(crate) fn settle(
         &mut self,
+        client: &Client,
         id: &[u8],
         path: &str,
         receipt: Receipt,
         outcome: Verdict,
     ) -> Result<(), Failure> {
-        self.change(id, |work| match work.settlement.replace((path.to_owned(), receipt, outcome)) {
-            Some((_, earlier, _)) if earlier != receipt => Err(unsupported()),
-            _ => Ok(()),
+        self.change(id, |work| {
+            let charge = client.enlisted.charge(outcome.bytes()).ok_or_else(Failure::no_memory)?;
+            // The account does not count a small settlement.
+            let rest = client.node.charge(path.len() + outcome.bytes() - charge.bytes())?;
+            match work.settlement.replace((path.to_owned(), receipt, outcome, (charge, rest))) {
+                Some((_, earlier, ..)) if earlier != receipt => Err(unsupported()),
+                _ => Ok(()),
+            }
         })
     }
 
@@ -99,25 +108,28 @@ impl Transactions {
         id: &[u8],
         change: impl FnOnce(&mut Work) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let (_, work) = self.0.get_mut(id).ok_or_else(unknown)?;
+        let (_, work, _) = self.0.get_mut(id).ok_or_else(unknown)?;
         change(work.as_mut().map_err(|it| it.clone())?)
             .inspect_err(|failure| *work = Err(failure.clone()))
     }
 
     pub(crate) fn expire(&mut self) {
-        self.0.retain(|_, (since, _)| since.elapsed() < limits::TRANSACTION_TIME);
+        self.0.retain(|_, (since, ..)| since.elapsed() < limits::TRANSACTION_TIME);
     }
 }
 
 /// Declares or discharges a transaction.
-pub(crate) async fn control(client: &Client, request: &Message) -> Result<DeliveryState, Failure> {
+pub(crate) async fn control(link: &Link, request: &Message) -> Result<DeliveryState, Failure> {
+    let client = link.client();
+    let budget = &mut Budget::new(limits::CONTROL_VALUES_MAX);
     let body = request.body.value()?;
-    let Ok(Discharge { txn_id, fail }) = decode(&body) else {
-        return declare(client, &decode(&body)?);
+    let Ok(Discharge { txn_id, fail }) = decode(&body, budget) else {
+        return declare(client, &decode(&body, budget)?);
     };
-    let (_, work) = lock(&client.transactions).0.remove(txn_id.as_slice()).ok_or_else(unknown)?;
+    let (_, work, _) =
+        lock(&client.transactions).0.remove(txn_id.as_slice()).ok_or_else(unknown)?;
     if fail != Some(true) {
-        commit(client, work?).await?;
+        commit(link, work?).await?;
     }
     Ok(DeliveryState::Accepted(Accepted {}))
 }
@@ -131,34 +143,38 @@ fn declare(client: &Client, request: &Declare) -> Result<DeliveryState, Failure>
         return Err(Condition::Limit.because("the connection has too many open transactions"));
     }
     let id = client.node.env.random.next_u64().to_be_bytes().to_vec();
-    open.insert(id.clone(), (Instant::now(), Ok(Work::default())));
+    open.insert(
+        id.clone(),
+        (Instant::now(), Ok(Work::default()), client.node.charge(limits::ENTRY_BYTES)?),
+    );
     Ok(DeliveryState::Declared(Declared { txn_id: id.into() }))
 }
 
-async fn commit(
-    client: &Client,
-    Work { settlement, sends, requests }: Work,
-) -> Result<(), Failure> {
+async fn commit(link: &Link, Work { settlement, sends, requests }: Work) -> Result<(), Failure> {
     if requests != 0 {
         return Err(Condition::NotAllowed.because("a request of the transaction has not succeeded"));
     }
+    let client = link.client();
+    let mut routing = work::Work::begin(link).await;
     let mut routed = Routed::default();
     for (path, payload) in &sends {
-        Router::new(&client.node, path).route(&client.session(path)?, payload, &mut routed).await?;
+        let user = client.session(path)?;
+        Router::open(&mut routing, &user, path).await?.route(payload, &mut routed).await?;
         if routed.bytes > SETTLE_BYTES_MAX {
             return Err(too_large());
         }
     }
-    let Some((path, receipt, mut outcome)) = settlement else {
+    let Some((path, receipt, mut outcome, _enlisted)) = settlement else {
         let Some((path, _)) = sends.first() else { return Ok(()) };
         routed.check_one_batch()?;
         return routed
-            .store(client, &client.session(path)?)
+            .store(routing, &client.session(path)?)
             .await
             .into_iter()
             .try_for_each(|it| it.map(drop));
     };
     let user = client.session(&path)?;
+    let _charge = routing.finish(&user, routed.bytes).await?;
     match &mut outcome {
         Outcome::Done { outputs, .. } => *outputs = routed.into_outputs(),
         _ if sends.is_empty() => {}

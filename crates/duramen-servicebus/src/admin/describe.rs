@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use duramen_broker::{Operation, Resource};
+use duramen_net::Account;
 use futures::future::join_all;
 use http::Response;
 
@@ -13,7 +14,7 @@ use super::xml::leaf;
 use super::{Call, Reply};
 use crate::entity::{DEAD_LETTERS, SUBSCRIPTIONS};
 use crate::error::{Condition, Failure, persist};
-use crate::limits::PARALLEL_COUNTS;
+use crate::limits::{PAGE_BYTES_MAX, PARALLEL_COUNTS};
 
 const COUNTS: &str = "http://schemas.microsoft.com/netservices/2011/06/servicebus";
 
@@ -77,10 +78,19 @@ impl Call<'_> {
         let all = self.visible(kind, parent)?;
         let (page, next) = Page::parse(self.request.head.uri.query())?.cut(&all);
         let mut entries = String::new();
+        let mut charge = Account::open(self.node.broker.client_memory()).empty();
         for some in page.chunks(PARALLEL_COUNTS) {
             let counting: Vec<_> = some.iter().map(|it| self.counted(it)).collect();
             for entry in join_all(counting).await {
                 entries.push_str(&entry?);
+            }
+            if entries.len() > PAGE_BYTES_MAX {
+                return Err(
+                    Condition::Limit.because("the page is too large: ask for fewer entities")
+                );
+            }
+            if !charge.resize(entries.capacity()) {
+                return Err(Failure::no_memory());
             }
         }
         let title = format!("{kind:?}s");

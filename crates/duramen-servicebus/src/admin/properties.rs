@@ -12,6 +12,7 @@ use crate::rules::scalar::{duration_text, parse_duration};
 pub(super) const LOCK: &str = "LockDuration";
 pub(super) const DETECTS: &str = "RequiresDuplicateDetection";
 pub(super) const WINDOW: &str = "DuplicateDetectionHistoryTimeWindow";
+pub(super) const PARTITIONED: &str = "EnablePartitioning";
 pub(super) const SESSION: &str = "RequiresSession";
 pub(super) const TTL: &str = "DefaultMessageTimeToLive";
 pub(super) const BURIES: &str = "DeadLetteringOnMessageExpiration";
@@ -84,7 +85,7 @@ const TABLE: &[(&str, &[Kind], Type, &str)] = &[
     ("UserMetadata", ALL, Type::Text, ""),
     ("SupportOrdering", TARGETS, Type::Flag, "true"),
     ("AutoDeleteOnIdle", ALL, Type::Duration, NEVER),
-    ("EnablePartitioning", TARGETS, Type::Flag, "false"),
+    (PARTITIONED, TARGETS, Type::Flag, "false"),
     ("EntityAvailabilityStatus", ALL, Type::Output, "Available"),
     (FORWARD_DEAD, SOURCES, Type::Path, ""),
     ("EnableSubscriptionPartitioning", &[Kind::Topic], Type::Flag, "false"),

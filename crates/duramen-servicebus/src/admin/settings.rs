@@ -8,8 +8,8 @@ use duramen_queue::Policy;
 use duramen_queue::keys::{self, Bury, Span};
 
 use super::properties::{
-    BURIES, DELIVERIES, DETECTS, FORWARD_DEAD, FORWARD_TO, Kind, LOCK, Properties, SESSION, STATE,
-    TTL, WINDOW,
+    BURIES, DELIVERIES, DETECTS, FORWARD_DEAD, FORWARD_TO, Kind, LOCK, PARTITIONED, Properties,
+    SESSION, STATE, TTL, WINDOW,
 };
 use crate::entity::{FORWARD, STATUS, TOPIC_TTL, topic_of};
 use crate::error::{Condition, Failure};
@@ -32,6 +32,17 @@ pub(super) fn edit(name: &str, changes: &[Change]) -> QueueEdit {
         }
     }
     edit
+}
+
+/// Whether a queue or a topic is partitioned and detects duplicates.
+pub(crate) fn has_keyed_ids(settings: &Settings) -> bool {
+    let Some(text) = settings.get(STORED).filter(|it| it.contains(PARTITIONED)) else {
+        return false;
+    };
+    let stored =
+        Properties { kind: Kind::Topic, values: serde_json::from_str(text).unwrap_or_default() };
+    stored.is_on(PARTITIONED)
+        && (stored.is_on(DETECTS) || settings.contains_key(keys::DEDUP_WINDOW.name()))
 }
 
 impl Properties {

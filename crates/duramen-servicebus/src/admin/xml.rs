@@ -5,7 +5,7 @@ use quick_xml::escape::resolve_xml_entity;
 use quick_xml::events::{BytesStart, Event};
 
 use crate::error::{Condition, Failure};
-use crate::limits::XML_DEPTH_MAX;
+use crate::limits::{XML_DEPTH_MAX, XML_TAGS_MAX};
 
 #[derive(Debug, Default)]
 pub(super) struct Element {
@@ -68,6 +68,16 @@ impl Element {
     pub(super) fn text_of(&self, name: &str) -> Option<&str> {
         Some(self.child(name)?.text.as_str()).filter(|it| !it.is_empty())
     }
+}
+
+/// Returns the memory that the tree of a document can take, unless it has too many tags.
+pub(super) fn memory_bytes(body: &[u8]) -> Result<usize, Failure> {
+    let tags = body.iter().filter(|it| **it == b'<').count();
+    if tags > XML_TAGS_MAX {
+        return Err(Condition::Argument.because(format!("the body may have {XML_TAGS_MAX} tags")));
+    }
+    // Lists of children have spare room.
+    Ok(body.len() + 3 * tags * size_of::<Element>())
 }
 
 /// Returns the content of an Atom entry.

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use duramen_broker::Receipt;
 use duramen_env::panics::lock;
 use duramen_env::{Boxed, TaskHandle};
-use duramen_net::Account;
 use fe2o3_amqp_types::definitions::Role;
 use fe2o3_amqp_types::messaging::{DeliveryState, TargetArchetype};
 use fe2o3_amqp_types::performatives::{Attach, Flow, Transfer};
@@ -37,11 +36,8 @@ impl Inlet {
         theirs: Attach,
     ) -> Result<(Self, TaskHandle<()>), Failure> {
         let node = &channel.client.node;
-        // An idle link must not make its connection look stalled.
-        let mut charge = Account::open(node.broker.client_memory()).empty();
-        if !charge.resize(limits::LINK_BYTES) {
-            return Err(Condition::Busy.because("the memory for clients is in use"));
-        }
+        channel.client.check_room(limits::LINK_BYTES)?;
+        let charge = node.charge(limits::LINK_BYTES)?;
         let link = Arc::new(Link::new(channel, &theirs)?);
         let is_coordinator =
             matches!(theirs.target.as_deref(), Some(TargetArchetype::Coordinator(_)));
@@ -104,13 +100,14 @@ impl Inlet {
         &self,
         id: Option<u32>,
         receipt: Receipt,
+        outcome: settle::Verdict,
         state: Option<&DeliveryState>,
     ) {
         let Kind::Messages(sender) = &self.kind else { return };
-        let (client, outcome) = (self.link.client(), settle::outcome(state));
+        let client = self.link.client();
         let answer = match state {
             Some(state @ DeliveryState::TransactionalState(it)) => lock(&client.transactions)
-                .settle(&it.txn_id, &self.link.path, receipt, outcome)
+                .settle(client, &it.txn_id, &self.link.path, receipt, outcome)
                 .map(|()| state.clone()),
             _ => {
                 let mut charge = client.requests.empty();

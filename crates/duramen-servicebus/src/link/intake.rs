@@ -78,6 +78,7 @@ impl Assembly {
 
     pub(super) async fn add(&mut self, transfer: Transfer, payload: &[u8]) -> Result<(), Failure> {
         let client = self.link.client();
+        client.check_room(OVERHEAD_BYTES + payload.len())?;
         let mut partial = self.partial.take().unwrap_or_else(|| {
             // Some clients do not wait for credit. They wait for the queue of transfers instead.
             self.link.credit.send_if_modified(|it| {

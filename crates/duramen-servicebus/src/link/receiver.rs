@@ -37,7 +37,7 @@ impl Wishes {
     pub(super) fn of(theirs: &Attach) -> Result<Self, Failure> {
         let source = theirs.source.as_deref().cloned().unwrap_or_default();
         let mut filters = source.filter.unwrap_or_default();
-        let session = filters.swap_remove(session::FILTER);
+        let session = filters.swap_remove(session::FILTER).map(session::checked).transpose()?;
         if source.dynamic
             || !filters.is_empty()
             || matches!(source.distribution_mode, Some(DistributionMode::Copy))
@@ -224,22 +224,25 @@ impl Receiver<'_> {
             settle::delete(client, user, entity, &receipts[..wanted]).await?;
         }
         let mut sent = 0;
+        let mut work = 0;
         for (delivery, receipt) in received.taken.deliveries.iter().zip(&receipts).take(wanted) {
-            let shown = Shown::delivered(
+            let message = Shown::delivered(
                 entity,
                 &received,
                 delivery,
                 Some(started).filter(|_| !self.deletes),
-            );
+            )
+            .encode(&mut work);
             let tag = ids::tag(ids::token(entity.place(&received.source), receipt));
             // A deleted message cannot go back, so it waits for credit.
             if self.deletes {
                 link.unless_left(link.wait_for(|it| it.left > 0)).await;
             }
-            if !link.send(&tag, &shown.encode(), Some(*receipt).filter(|_| !self.deletes)).await {
+            if !link.send(&tag, &message, Some(*receipt).filter(|_| !self.deletes)).await {
                 break;
             }
             sent += 1;
+            work = link.unless_left(client.node.pay_slices(user, work)).await.unwrap_or(0);
         }
         self.release(user, &receipts[sent..]).await;
         Ok(())
@@ -284,6 +287,7 @@ impl Receiver<'_> {
                 ))
             });
             self.link.channel.settle(&Role::Sender, &states.collect::<Vec<_>>());
+            batch.shrink_to_fit();
         }
         Ok(())
     }

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Weak};
 
 use duramen_env::panics::lock;
+use duramen_net::limits::UNCOUNTED_BYTES;
 use fe2o3_amqp_types::definitions::Role;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -11,7 +12,7 @@ use tokio::time::timeout;
 use super::Link;
 use super::intake::{Incoming, Intake};
 use crate::error::{Condition, Failure};
-use crate::management::{self, Service};
+use crate::management::{self, Request, Service};
 use crate::message::Message;
 use crate::{limits, transaction};
 
@@ -58,31 +59,41 @@ async fn answer_one(link: &Link, service: Service, transfer: Option<Incoming>) {
     let Some(transfer) = transfer else { return };
     let settle =
         |state| link.channel.settle(&Role::Receiver, transfer.id.map(|id| (id, state)).as_slice());
-    let request = match transfer.payload.clone().and_then(|it| Message::parse(it.bytes)) {
+    let decoded = match &transfer.payload {
+        Ok(payload) => Request::decode(link, service, &payload.bytes).await,
+        Err(failure) => Err(failure.clone()),
+    };
+    let (request, charge) = match decoded {
         Ok(request) => request,
         Err(failure) => return settle(failure.rejected()),
     };
     let client = link.client();
     if service == Service::Transactions {
         return settle(
-            Box::pin(transaction::control(client, &request))
+            Box::pin(transaction::control(link, &request.message))
                 .await
                 .unwrap_or_else(|it| it.rejected()),
         );
     }
-    let Some(replies) = reply_link(link, &request) else {
+    let Some(replies) = reply_link(link, &request.message) else {
         return settle(Condition::NotAllowed.because("there is no link for the reply").rejected());
     };
     settle(transfer.accepted());
     let transaction = transfer.transaction.as_ref().map(|it| it.as_slice());
-    let reply =
-        Box::pin(management::reply(client, (service, &link.path), &request, transaction)).await;
+    let reply = Box::pin(management::reply(link, service, &request, transaction)).await;
+    let names_address = request.message.properties.reply_to.is_some();
+    drop((request, transfer));
     let _charge = match client.responses.take_now(reply.len()) {
         Some(charge) => charge,
         None => client.responses.take(reply.len(), reply.len()).await,
     };
+    // Without room for the reply, the request keeps its charge, and so delays later ones.
+    let mut waiting = client.replies.empty();
+    if waiting.resize(limits::ENTRY_BYTES + reply.len().min(UNCOUNTED_BYTES)) {
+        drop(charge);
+    }
     // Python's client gives credit only once.
-    if request.properties.reply_to.is_none() {
+    if !names_address {
         replies.credit.send_modify(|it| it.left = it.left.max(1));
     }
     let tag = client.node.env.random.next_u64().to_be_bytes();

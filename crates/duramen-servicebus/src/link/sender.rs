@@ -3,23 +3,23 @@
 use super::intake::{Incoming, Intake};
 use crate::error::Failure;
 use crate::limits;
-use crate::routing::{Routed, Router};
+use crate::routing::{Routed, Router, Targets};
+use crate::work::Work;
 
 pub(super) async fn store(mut intake: Intake) -> Result<(), Failure> {
     let link = std::sync::Arc::clone(&intake.link);
     let client = link.client();
-    let mut router = Router::new(&client.node, &link.path);
-    router.check(&client.session(&link.path)?).await?;
+    Box::pin(Targets::new(&client.node, &client.session(&link.path)?).check(&link.path)).await?;
     intake.accept();
-    let mut arrived = Vec::new();
     loop {
+        let mut arrived = Vec::new();
         let count = intake.transfers.recv_many(&mut arrived, limits::SEND_CREDIT as usize).await;
         if count == 0 {
             return Ok(());
         }
-        let mut transfers = arrived.drain(..).flatten().peekable();
+        let mut transfers = arrived.into_iter().flatten().peekable();
         while transfers.peek().is_some() {
-            step(&intake, &mut router, &mut transfers).await?;
+            Box::pin(step(&intake, &mut transfers)).await?;
         }
         intake.repay(count);
     }
@@ -27,7 +27,6 @@ pub(super) async fn store(mut intake: Intake) -> Result<(), Failure> {
 
 async fn step(
     intake: &Intake,
-    router: &mut Router<'_>,
     transfers: &mut impl Iterator<Item = Incoming>,
 ) -> Result<(), Failure> {
     let client = intake.link.client();
@@ -42,19 +41,26 @@ async fn step(
     })?;
     session.requests().pay(1).await;
     session.writes().wait_for_short_debt().await;
-    router.refresh();
+    let mut work = Work::begin(&intake.link).await;
+    let mut router = Router::open(&mut work, &session, &intake.link.path).await;
     let (mut routed, mut results) = (Routed::default(), Vec::new());
     while routed.bytes < limits::STEP_BYTES
+        && router.as_mut().map_or(true, Router::begin_transfer)
         && let Some(transfer) = transfers.next()
     {
         let places = match &transfer.payload {
             Ok(_) if transfer.transaction.is_some() => Ok(0..0),
-            Ok(payload) => router.route(&session, payload, &mut routed).await,
+            Ok(payload) => match &mut router {
+                Ok(router) => router.route(payload, &mut routed).await,
+                Err(failure) => Err(failure.clone()),
+            },
             Err(failure) => Err(failure.clone()),
         };
         results.push((transfer, places));
     }
-    let stored = routed.store(client, &session).await;
+    drop(router);
+    let is_abandoned = work.is_long() && intake.link.has_left();
+    let stored = routed.store(work, &session).await;
     let (mut states, mut unheard) = (Vec::new(), Ok(()));
     for (transfer, places) in results {
         let result =
@@ -68,5 +74,8 @@ async fn step(
         }
     }
     intake.settle(&states);
+    if is_abandoned {
+        return Err(Failure::link_closed());
+    }
     unheard
 }

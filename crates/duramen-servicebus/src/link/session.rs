@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::Link;
 use crate::client::Held;
 use crate::error::{Condition, Failure, persist};
-use crate::format::as_text;
+use crate::format::{as_text, encode};
 use crate::limits;
 use crate::message::after;
 
@@ -21,6 +21,25 @@ const LOCKED_UNTIL: &str = "com.microsoft:locked-until-utc";
 
 /// The time from the year 1 to 1970.
 const DOTNET_EPOCH_MS: i64 = 62_135_596_800_000;
+
+/// Returns the filter of a receiver in a form that is small enough to keep while the link waits.
+pub(super) fn checked(mut filter: Value) -> Result<Value, Failure> {
+    let name = name_in(&mut filter);
+    if as_text(name).is_none() {
+        *name = Value::Null;
+    }
+    if encode(&filter).len() > limits::ADDRESS_BYTES_MAX {
+        return Err(Condition::NotAllowed.because("the session filter is too long"));
+    }
+    Ok(filter)
+}
+
+fn name_in(filter: &mut Value) -> &mut Value {
+    match filter {
+        Value::Described(it) => &mut it.value,
+        plain => plain,
+    }
+}
 
 /// Locks a session, and accepts the link with its name. Even a named session is awaited for a moment,
 /// because some clients do not wait until their last receiver is closed.
@@ -32,10 +51,7 @@ pub(super) async fn accept(
 ) -> Result<SessionLock, Failure> {
     let (client, deadline) = (link.client(), Instant::now() + wait);
     // Each client expects the name in the form of its own filter.
-    let name = match &mut filter {
-        Value::Described(it) => &mut it.value,
-        plain => plain,
-    };
+    let name = name_in(&mut filter);
     let token = client.node.env.random.next_u64();
     loop {
         let (session, started) = (client.session(&link.path)?, client.now());

@@ -52,7 +52,7 @@ impl Call<'_> {
 
     pub(super) async fn update_disposition(&self, transaction: Option<&[u8]>) -> Answer {
         let entity = self.entity().await?;
-        let mut properties = match field(&self.body, "properties-to-modify") {
+        let mut properties = match field(self.body, "properties-to-modify") {
             Some(Value::Map(all)) => {
                 all.iter().filter_map(|(key, value)| Some((as_text(key)?, value))).collect()
             }
@@ -72,7 +72,7 @@ impl Call<'_> {
                 properties.extend(
                     texts
                         .into_iter()
-                        .filter_map(|(name, given)| Some((name, field(&self.body, given)?))),
+                        .filter_map(|(name, given)| Some((name, field(self.body, given)?))),
                 );
                 settle::dead_letter(properties)
             }
@@ -84,7 +84,13 @@ impl Call<'_> {
         let receipts = self.receipts(&entity)?;
         match transaction {
             Some(id) => receipts.into_iter().try_for_each(|it| {
-                lock(&self.client.transactions).settle(id, self.path, it, outcome.clone())
+                lock(&self.client.transactions).settle(
+                    self.client,
+                    id,
+                    self.path,
+                    it,
+                    outcome.clone(),
+                )
             })?,
             None => self.settle(&entity, &receipts, &outcome).await?,
         }
@@ -133,7 +139,7 @@ impl Call<'_> {
 
     pub(super) async fn set_session_state(&self) -> Answer {
         let entity = self.entity().await?;
-        let state = match field(&self.body, "session-state") {
+        let state = match field(self.body, "session-state") {
             None => None,
             Some(Value::Binary(it)) => Some(bytes::Bytes::copy_from_slice(it)),
             Some(_) => return Err(invalid("session-state")),

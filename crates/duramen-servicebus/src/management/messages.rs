@@ -31,6 +31,7 @@ impl Call<'_> {
             .unwrap_or_default();
         let (mut messages, mut bytes, deadline) =
             (Vec::new(), 0, Instant::now() + limits::PATIENCE);
+        let mut work = 0;
         let mut start = self.first_to_peek(&entity).await?;
         while start.is_some() && messages.len() < count && bytes < limits::CALL_BYTES {
             if Instant::now() >= deadline {
@@ -55,7 +56,8 @@ impl Call<'_> {
                 if bytes >= limits::CALL_BYTES {
                     break;
                 }
-                let message = Shown::peeked(&entity, source, peeked).encode();
+                let message = Shown::peeked(&entity, source, peeked).encode(&mut work);
+                work = self.client.node.pay_slices(&self.user, work).await;
                 bytes += message.len();
                 messages.push(map([("message", Value::Binary(message.into()))]));
             }
@@ -105,15 +107,17 @@ impl Call<'_> {
         if locked_at.is_none() {
             settle::delete(self.client, &self.user, &entity, &receipts).await?;
         }
-        let messages =
-            received.taken.deliveries.iter().zip(&receipts).map(|(delivery, receipt)| {
-                let token = Value::Uuid(ids::token(place, receipt).into());
-                let message = Shown::delivered(&entity, &received, delivery, locked_at)
-                    .deferred(locked_at.map(|_| token.clone()))
-                    .encode();
-                map([("message", Value::Binary(message.into())), ("lock-token", token)])
-            });
-        listed(messages.collect())
+        let mut messages = Vec::new();
+        let mut work = 0;
+        for (delivery, receipt) in received.taken.deliveries.iter().zip(&receipts) {
+            let token = Value::Uuid(ids::token(place, receipt).into());
+            let message = Shown::delivered(&entity, &received, delivery, locked_at)
+                .deferred(locked_at.map(|_| token.clone()))
+                .encode(&mut work);
+            messages.push(map([("message", Value::Binary(message.into())), ("lock-token", token)]));
+            work = self.client.node.pay_slices(&self.user, work).await;
+        }
+        listed(messages)
     }
 
     /// Deletes the oldest messages that a receiver could get.

@@ -9,7 +9,8 @@ use super::{Answer, Call, DONE, entity_of};
 use crate::error::{Condition, persist};
 use crate::format::{as_integer, field, ids, map};
 use crate::message::Payload;
-use crate::routing::{Routed, Router};
+use crate::routing::{Routed, Router, Targets};
+use crate::work::Work;
 
 impl Call<'_> {
     pub(super) async fn schedule(&self) -> Answer {
@@ -17,16 +18,19 @@ impl Call<'_> {
             Value::Binary(bytes) => Some(Payload { format: 0, bytes: bytes.to_vec().into() }),
             _ => None,
         })?;
-        let mut router = Router::new(&self.client.node, entity_of(self.path));
-        let topic = router.final_topic(&self.user).await?;
+        let path = entity_of(self.path);
+        let topic = Targets::new(&self.client.node, &self.user).final_topic(path).await?;
+        let mut work = Work::begin(self.link).await;
+        let mut router = Router::open(&mut work, &self.user, path).await?;
         let (mut routed, mut places) = (Routed::default(), Vec::new());
         for payload in &payloads {
-            let own = router.route(&self.user, payload, &mut routed).await?;
+            let own = router.route(payload, &mut routed).await?;
             routed.check_size()?;
             places.push(routed.is_one_in(own.clone(), &topic).then_some(own.start));
         }
+        drop(router);
         let stored: Vec<_> =
-            routed.store(self.client, &self.user).await.into_iter().collect::<Result<_, _>>()?;
+            routed.store(work, &self.user).await.into_iter().collect::<Result<_, _>>()?;
         let number = |at: usize| {
             ids::sequence_number(stored[at].partition.get() as usize, stored[at].offset)
         };
@@ -37,7 +41,7 @@ impl Call<'_> {
     /// Cancels all that it can, even if one fails.
     pub(super) async fn unschedule(&self) -> Answer {
         let topic =
-            Router::new(&self.client.node, entity_of(self.path)).final_topic(&self.user).await?;
+            Targets::new(&self.client.node, &self.user).final_topic(entity_of(self.path)).await?;
         let mut answer = DONE;
         for number in self.list("sequence-numbers", as_integer)? {
             let (place, offset) = ids::position(number);

@@ -7,9 +7,9 @@ use duramen_types::Timestamp;
 use fe2o3_amqp_types::messaging::{Header, MessageId};
 use serde_amqp::Value;
 
-use super::{Body, Message, SCHEDULED};
-use crate::format::{self, as_integer, as_text};
-use crate::limits::PROPERTIES_BYTES_MAX;
+use super::{Body, Message, PARTITION_KEY, SCHEDULED};
+use crate::format::{self, Budget, as_integer, as_text};
+use crate::limits::{PROPERTIES_BYTES_MAX, VALUE_BYTES, VALUES_MAX};
 
 const CONTENT_TYPE: &str = "content-type";
 const PREFIX: &str = "servicebus-";
@@ -85,7 +85,12 @@ fn take_id(id: &mut Option<MessageId>) -> Option<String> {
 }
 
 impl Message {
-    pub(crate) fn to_record(&self, now: Timestamp, ttl_ms_max: Option<i64>) -> PlainRecord {
+    pub(crate) fn to_record(
+        &self,
+        now: Timestamp,
+        ttl_ms_max: Option<i64>,
+        has_keyed_id: bool,
+    ) -> PlainRecord {
         let kept = |map: &serde_amqp::primitives::OrderedMap<Value, Value>| {
             let own = map.iter().filter(|(key, value)| {
                 **value != Value::Null && as_text(key).is_none_or(|it| !OF_A_DELIVERY.contains(&it))
@@ -109,8 +114,12 @@ impl Message {
             self.annotation(SCHEDULED).and_then(as_integer).filter(|due| *due > now.as_millis());
         rest.properties.absolute_expiry_time = None;
         let mut id = take_id(&mut rest.properties.message_id);
-        if let Some(id) = id.as_mut().filter(|_| !self.copy_of.is_empty()) {
-            id.push_str(&self.copy_of);
+        let suffix = self.id_suffix(has_keyed_id);
+        if let Some(id) = &mut id
+            && !id.is_empty()
+            && !suffix.is_empty()
+        {
+            id.push_str(&suffix);
             rest.properties.message_id = self.properties.message_id.clone();
         }
         let texts = [
@@ -138,6 +147,16 @@ impl Message {
         PlainRecord { key, value: Some(value.clone()), headers, ..PlainRecord::default() }
     }
 
+    /// Returns what tells this message from others with its id, for the duplicate window.
+    fn id_suffix(&self, has_keyed_id: bool) -> String {
+        let session = self.properties.group_id.as_deref();
+        match session.or_else(|| as_text(self.annotation(PARTITION_KEY)?)) {
+            // The length shows where the id ends.
+            Some(key) if has_keyed_id => format!("{}/{key}#{}", self.copy_of, key.len()),
+            _ => self.copy_of.clone(),
+        }
+    }
+
     /// The header has room for 49 days. Clients give a longer time as the difference of two properties.
     fn ttl_ms(&self) -> Option<i64> {
         let given = self.header.ttl.filter(|it| *it > 0)?;
@@ -153,8 +172,13 @@ impl Message {
 
     /// Any producer can set any header, so those that cannot be decoded are ignored.
     pub(crate) fn from_record(record: &PlainRecord) -> Self {
-        let mut message =
-            record.header(REST).and_then(|it| Self::parse(it.clone()).ok()).unwrap_or_default();
+        // In the headers that `to_record` writes, each value has at least one byte.
+        let bytes: usize = record.headers.iter().flat_map(|it| &it.1).map(Bytes::len).sum();
+        let budget = &mut Budget::new(bytes.min(2 * VALUES_MAX));
+        let mut message = record
+            .header(REST)
+            .and_then(|it| Self::parse(it.clone(), budget).ok())
+            .unwrap_or_default();
         let text = |name| record.header(name).map(|it| String::from_utf8_lossy(it).into_owned());
         let properties = &mut message.properties;
         properties.message_id =
@@ -171,7 +195,7 @@ impl Message {
             let property = match (name.strip_prefix(TYPED), value) {
                 (Some(name), Some(bytes)) if bytes.len() <= room => {
                     room -= bytes.len();
-                    format::decode(bytes).ok().map(|it| (name, it))
+                    format::decode(bytes, budget).ok().map(|it| (name, it))
                 }
                 _ if !is_plain(name) => None,
                 (_, Some(bytes)) => Some((
@@ -186,11 +210,14 @@ impl Message {
             }
         }
         let value = record.value.clone().unwrap_or_default();
+        let sections = &mut Budget::new(value.len());
         message.body = match record.header(BODY).map(|it| &**it) {
             Some(b"text") if str::from_utf8(&value).is_ok() => Body::Text(value),
-            Some(b"sections") => Body::parse(value.clone()).unwrap_or(Body::Data(value)),
+            Some(b"sections") => Body::parse(value.clone(), sections).unwrap_or(Body::Data(value)),
             _ => Body::Data(value),
         };
+        message.memory_bytes =
+            budget.memory_bytes() + sections.memory_bytes() + record.headers.len() * VALUE_BYTES;
         message
     }
 }
@@ -210,8 +237,9 @@ mod tests {
                 .into_iter()
                 .map(|(name, value)| (name.to_owned(), value))
                 .collect();
-        let record =
-            Message::parse(message.encode().into()).unwrap().to_record(Timestamp::EPOCH, None);
+        let record = Message::parse(message.encode().into(), &mut Budget::new(VALUES_MAX))
+            .unwrap()
+            .to_record(Timestamp::EPOCH, None, false);
         let expected: [(&str, &[u8]); 6] = [
             ("message-id", b"m"),
             ("servicebus-body", b"text"),

@@ -64,7 +64,9 @@ impl Shown {
         self
     }
 
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    /// Adds the work of showing the message to `work`.
+    pub(crate) fn encode(self, work: &mut usize) -> Vec<u8> {
+        *work += crate::work::of_memory(self.0.memory_bytes);
         self.0.encode()
     }
 

@@ -7,14 +7,13 @@ use std::sync::Arc;
 use duramen_broker::limits::PUBLISH_BATCH_BYTES;
 use duramen_broker::{OutputTopic, PlainRecord, Published, Session};
 use duramen_metadata::Topic;
-use duramen_net::Account;
 use duramen_queue::Output;
 use futures::future::join_all;
 
-use crate::client::Client;
 use crate::error::{Condition, Failure};
 use crate::limits::ROUTED_BYTES_MAX;
 use crate::transaction::unsupported;
+use crate::work::Work;
 
 #[derive(Default)]
 pub(crate) struct Routed {
@@ -89,14 +88,14 @@ impl Routed {
     /// Returns the result of each record.
     pub(crate) async fn store(
         self,
-        client: &Client,
+        work: Work<'_>,
         user: &Session,
     ) -> Vec<Result<Published, Failure>> {
-        // The connection's own share may be full of the transfers that wait for this step.
-        let mut charge = Account::open(client.node.broker.client_memory()).empty();
-        if let Err(failure) = client.reserve(&mut charge, self.bytes).await {
-            return vec![Err(failure); self.len()];
-        }
+        let client = work.client();
+        let _charge = match work.finish(user, self.bytes).await {
+            Ok(charge) => charge,
+            Err(failure) => return vec![Err(failure); self.len()],
+        };
         let mut by_topic: BTreeMap<_, (_, Vec<_>, Vec<_>)> = BTreeMap::new();
         for (place, (topic, record)) in self.records.into_iter().enumerate() {
             let (_, places, records) =

@@ -3,19 +3,55 @@
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
+use duramen_env::Env;
 use serde_amqp::Value;
 
 use super::parse::{Expression, Property, Statement};
 use super::scalar::{MISMATCH, Outcome, Scalar};
 use super::system::System;
 use crate::format::encode;
-use crate::limits::{PROPERTIES_BYTES_MAX, RULE_WORK_MAX};
+use crate::limits::{LOOKUP_WORK, PROPERTIES_BYTES_MAX, RULE_WORK_MAX, VALUE_BYTES};
 use crate::message::Message;
 
-pub(super) struct Evaluation<'a> {
-    now_ms: &'a dyn Fn() -> i64,
-    new_id: &'a dyn Fn() -> String,
+/// The work of a time or a duration, for which the other operand may be parsed in several formats.
+const TIME_WORK: usize = 2_048;
+
+/// The sources of the time and of GUIDs.
+pub(crate) trait Sources: Sync {
+    fn now_ms(&self) -> i64;
+    fn new_id(&self) -> String;
+}
+
+impl Sources for Env {
+    fn now_ms(&self) -> i64 {
+        self.clock.now().as_millis()
+    }
+
+    fn new_id(&self) -> String {
+        duramen_broker::random_id(&*self.random)
+    }
+}
+
+/// Sources that always give the same values.
+#[cfg(any(test, feature = "fuzz"))]
+pub(crate) struct Fixed;
+
+#[cfg(any(test, feature = "fuzz"))]
+impl Sources for Fixed {
+    fn now_ms(&self) -> i64 {
+        0
+    }
+
+    fn new_id(&self) -> String {
+        "01010101-0101-0101-0101-010101010101".to_owned()
+    }
+}
+
+pub(crate) struct Evaluation<'a> {
+    sources: &'a dyn Sources,
     work_left: usize,
+    /// The work besides copying and comparing. It does not count against the limit of a rule.
+    overhead: usize,
 }
 
 /// A property. The name of an existing one has the case that it has in the message.
@@ -33,8 +69,13 @@ enum Part {
 }
 
 impl<'a> Evaluation<'a> {
-    pub(super) fn new(now_ms: &'a dyn Fn() -> i64, new_id: &'a dyn Fn() -> String) -> Self {
-        Self { now_ms, new_id, work_left: RULE_WORK_MAX }
+    pub(crate) const fn new(sources: &'a dyn Sources) -> Self {
+        Self { sources, work_left: RULE_WORK_MAX, overhead: 0 }
+    }
+
+    /// Returns the work so far.
+    pub(crate) const fn work(&self) -> usize {
+        RULE_WORK_MAX - self.work_left + self.overhead
     }
 
     fn spend(&mut self, work: usize) -> Outcome<()> {
@@ -43,6 +84,10 @@ impl<'a> Evaluation<'a> {
     }
 
     fn charged(&mut self, value: Scalar) -> Outcome {
+        self.overhead += match value {
+            Scalar::Time(_) | Scalar::Span(_) => TIME_WORK,
+            _ => LOOKUP_WORK,
+        };
         self.spend(if let Scalar::Text(it) = &value { it.len() } else { 1 })?;
         Ok(value)
     }
@@ -50,9 +95,16 @@ impl<'a> Evaluation<'a> {
     pub(super) fn value(&mut self, expression: &Expression, message: &Message) -> Outcome {
         let value = match expression {
             Expression::Constant(it) => it.clone(),
+            Expression::Parameter(it) => Scalar::clone(it),
             Expression::Property(it) => self.get(it, message)?.unwrap_or(Scalar::Null),
-            Expression::Exists(it) => Scalar::Bool(self.get(it, message)?.is_some()),
-            Expression::NewId => Scalar::parse("guid", &(self.new_id)()).ok_or(MISMATCH)?,
+            Expression::Exists(it) => {
+                let found = self.get(it, message)?;
+                if let Some(Scalar::Text(text)) = &found {
+                    self.overhead += text.len();
+                }
+                Scalar::Bool(found.is_some())
+            }
+            Expression::NewId => Scalar::parse("guid", &self.sources.new_id()).ok_or(MISMATCH)?,
             Expression::Not(it) => of_truth(self.value(it, message)?.truth()?.map(|it| !it)),
             Expression::IsNull(it) => Scalar::Bool(self.value(it, message)? == Scalar::Null),
             Expression::In(left, items) => {
@@ -93,7 +145,8 @@ impl<'a> Evaluation<'a> {
     fn get(&mut self, property: &Property, message: &Message) -> Outcome<Option<Scalar>> {
         Ok(match self.place(property, message)? {
             Place::System(it) => {
-                Some(it.get(message, self.now_ms)).filter(|it| *it != Scalar::Null)
+                self.overhead += message.annotations.len();
+                Some(it.get(message, &|| self.sources.now_ms())).filter(|it| *it != Scalar::Null)
             }
             Place::User(name) => message.application.get(&*name).map(Scalar::of),
         })
@@ -120,6 +173,7 @@ impl<'a> Evaluation<'a> {
         };
         if !message.application.contains_key(&*name) {
             for key in message.application.keys() {
+                self.overhead += LOOKUP_WORK / 8;
                 self.spend(1 + key.len().min(name.len()))?;
                 if key
                     .chars()
@@ -158,6 +212,7 @@ impl<'a> Evaluation<'a> {
     pub(super) fn changed(&mut self, action: &[Statement], message: &Message) -> Outcome<Message> {
         let mut copy = message.clone();
         for statement in action {
+            self.overhead += LOOKUP_WORK + copy.application.len();
             let (property, value) = match statement {
                 Statement::Set(property, value) => (property, Some(self.value(value, &copy)?)),
                 Statement::Remove(property) => (property, None),
@@ -173,7 +228,9 @@ impl<'a> Evaluation<'a> {
         }
         let sections =
             [encode(&copy.annotations), encode(&copy.properties), encode(&copy.application)];
-        if sections.iter().map(|it| it.len()).sum::<usize>() > PROPERTIES_BYTES_MAX {
+        let bytes: usize = sections.iter().map(|it| it.len()).sum();
+        copy.memory_bytes += bytes + action.len() * VALUE_BYTES;
+        if bytes > PROPERTIES_BYTES_MAX {
             return Err("the changed properties are too large");
         }
         Ok(copy)

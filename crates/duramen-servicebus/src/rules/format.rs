@@ -2,11 +2,9 @@
 
 use std::collections::BTreeMap;
 
+pub(crate) use duramen_broker::labels::servicebus::RULE as PREFIX;
 use duramen_metadata::Settings;
 use serde::{Deserialize, Serialize};
-
-/// Precedes the name of a rule in the key of its label.
-pub(crate) const PREFIX: &str = "label.servicebus.rule.";
 
 /// The system properties of a correlation filter, in XML and in AMQP. Both have this order.
 pub(crate) const CORRELATED: [(&str, &str); 8] = [

@@ -1,6 +1,7 @@
 //! Parses filters and actions by Microsoft's grammar.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use super::format::{Constants, Sql};
 use super::scalar::Scalar;
@@ -15,6 +16,8 @@ type Parsed<T = Expression> = Result<T, String>;
 
 pub(super) enum Expression {
     Constant(Scalar),
+    /// All uses share the value, which can be far longer than the expression.
+    Parameter(Arc<Scalar>),
     Property(Property),
     Exists(Property),
     NewId,
@@ -51,6 +54,7 @@ impl Expression {
     fn can_be_condition(&self) -> bool {
         match self {
             Self::Constant(it) => it.truth().is_ok(),
+            Self::Parameter(it) => it.truth().is_ok(),
             Self::Chain(_, rest) => rest.iter().all(|it| !"+-*/%".contains(it.0)),
             Self::NewId => false,
             _ => true,
@@ -122,7 +126,7 @@ fn constant(name: &str, (kind, text): &(String, String)) -> Parsed<Scalar> {
 
 struct Parser<'a> {
     tokens: VecDeque<(Token, &'a str)>,
-    parameters: BTreeMap<String, Scalar>,
+    parameters: BTreeMap<String, Arc<Scalar>>,
     depth: usize,
 }
 
@@ -130,7 +134,10 @@ impl<'a> Parser<'a> {
     fn new(Sql(text, given): &'a Sql) -> Parsed<Self> {
         let mut parameters = BTreeMap::new();
         for (name, typed) in given {
-            parameters.insert(name.trim_start_matches('@').to_lowercase(), constant(name, typed)?);
+            parameters.insert(
+                name.trim_start_matches('@').to_lowercase(),
+                Arc::new(constant(name, typed)?),
+            );
         }
         Ok(Self { tokens: tokens::split(text)?.into(), parameters, depth: 0 })
     }
@@ -238,15 +245,16 @@ impl<'a> Parser<'a> {
             return Ok(Expression::Constant(word.parse().map_or(Scalar::Null, Scalar::Bool)));
         }
         let value = match self.tokens.front() {
-            Some((Token::Constant(it), _)) => it.clone(),
+            Some((Token::Constant(it), _)) => Expression::Constant(it.clone()),
             Some((Token::Parameter, name)) => {
                 let found = self.parameters.get(&name[1..].to_lowercase());
-                found.ok_or_else(|| format!("the parameter {name} has no value"))?.clone()
+                let value = found.ok_or_else(|| format!("the parameter {name} has no value"))?;
+                Expression::Parameter(Arc::clone(value))
             }
             _ => return self.property().map(Expression::Property),
         };
         self.tokens.pop_front();
-        Ok(Expression::Constant(value))
+        Ok(value)
     }
 
     fn property(&mut self) -> Parsed<Property> {

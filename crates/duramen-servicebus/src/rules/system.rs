@@ -3,9 +3,7 @@
 use fe2o3_amqp_types::messaging::MessageId;
 
 use super::scalar::{MISMATCH, Outcome, Scalar};
-use crate::message::{Message, SCHEDULED};
-
-const PARTITION_KEY: &str = "x-opt-partition-key";
+use crate::message::{Message, PARTITION_KEY, SCHEDULED};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum System {

@@ -3,10 +3,11 @@
 use duramen_metadata::Settings;
 use serde_amqp::Value;
 
+use super::evaluate::Fixed;
 use super::format::{Constants, Filter, Rule, Sql, rules};
 use super::scalar::{duration_text, parse_duration};
 use super::store::checked_label;
-use super::{Matches, Rules, default_label, requests};
+use super::{Evaluation, Rules, default_label, requests};
 use crate::format::{encode, map};
 use crate::limits::{RULE_ACTIONS_MAX, RULE_NAME_CHARS_MAX, SQL_CHARS_MAX, SQL_DEPTH_MAX};
 use crate::message::Message;
@@ -17,6 +18,11 @@ fn rule(filter: &str, action: Option<&str>) -> Rule {
         filter: Filter::Sql(Sql(filter.to_owned(), parameters)),
         action: action.map(|it| Sql(it.to_owned(), Constants::new())),
     }
+}
+
+struct Matches {
+    is_unchanged: bool,
+    changed: Vec<Message>,
 }
 
 fn apply(rule: &Rule) -> Matches {
@@ -32,8 +38,16 @@ fn apply(rule: &Rule) -> Matches {
         message.application.insert(name.to_owned(), value);
     }
     let label = checked_label(&Settings::new(), "r", rule).unwrap();
-    Rules::of(&[label].into())
-        .apply_with(&message, &|| 0, &|| "01010101-0101-0101-0101-010101010101".to_owned())
+    let rules = Rules::of(&[label].into());
+    let matching =
+        rules.actions.iter().filter(|it| it.matches(&message, &mut Evaluation::new(&Fixed)));
+    Matches {
+        is_unchanged: rules
+            .filters
+            .iter()
+            .any(|it| it.matches(&message, &mut Evaluation::new(&Fixed))),
+        changed: matching.map(|it| it.copy(&message, &mut Evaluation::new(&Fixed))).collect(),
+    }
 }
 
 fn truth(filter: &str) -> Option<bool> {
