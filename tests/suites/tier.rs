@@ -29,6 +29,8 @@
 mod deletions;
 mod harness;
 mod kafka;
+mod leaders;
 mod queues;
 mod reads;
+mod restores;
 mod uploads;

@@ -38,6 +38,12 @@ pub(crate) const COMMAND_BYTES: usize = 256;
 /// Memory per byte of encoded properties, once they are the headers of a record.
 pub(crate) const PROPERTY_BYTES_FACTOR: usize = 16;
 
+/// Memory of a decoded value of a table, in a list that may be half empty.
+pub(crate) const VALUE_BYTES: usize = 64;
+
+/// Memory of a decoded table with one entry. It has room for eleven.
+pub(crate) const TABLE_BYTES: usize = 660;
+
 /// Unsent output above which a connection produces no more.
 pub(crate) const OUTPUT_BYTES: usize = 256 << 10;
 
@@ -59,9 +65,6 @@ pub(crate) const SLICE_WORK: usize = 16 << 10;
 
 /// The work of finding an exchange or a queue by its name.
 pub(crate) const LOOKUP_WORK: usize = 8;
-
-/// Locks at which channels wait for their next slice. Users share them.
-pub(crate) const TURN_LOCKS: usize = 64;
 
 /// For how long a refresh of the metadata proves that a node learns of all new bindings. A stream
 /// of unroutable messages causes one refresh in this time.

@@ -171,8 +171,9 @@ pub const PATTERN_COMPILED_BYTES_MAX: usize = 1 << 20;
 /// Characters of an unknown topic's name that an error contains: no topic has a longer name.
 pub const SHOWN_NAME_CHARS: usize = 249;
 
-/// Compiled patterns that the coordinator of a shard keeps.
-pub const PATTERNS_COMPILED_MAX: usize = 256;
+/// Work for the classes of a new pattern: tens of milliseconds. It is enough for four classes of all
+/// characters that ignore case.
+pub const PATTERN_STEPS_MAX: usize = 150_000;
 
 /// Session timeout of a member that does not specify one, in milliseconds.
 pub const SESSION_MS: u32 = 10_000;
@@ -326,3 +327,15 @@ pub(crate) const SECURITY_PAGE_BYTES: usize = 1 << 20;
 
 /// Steps of restores that a node executes at the same time. Each holds a request in memory.
 pub const RESTORE_STEPS_IN_PARALLEL: usize = 8;
+
+/// Restored bytes on a disk that wait for their upload or trim. More would not speed up the uploads.
+pub const RESTORE_HELD_BYTES_MAX: u64 = 2 << 30;
+
+/// How often a restore through the tier asks the nodes for their space. They measure it as often.
+pub const RESTORE_REPORT_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How long restored batches wait for space before the client must send them again.
+pub const RESTORE_ROOM_WAIT: Duration = Duration::from_secs(2);
+
+/// How long restored records wait for a full object. A small disk may have no room for one.
+pub const RESTORE_UPLOAD_DELAY_MS: u64 = 1_000;

@@ -131,6 +131,12 @@ pub(crate) fn partition(
     }
 }
 
+/// Escapes a name that a client has chosen. The exporter takes a backslash before another one, or
+/// before a quote, for an escape.
+pub(crate) fn label(name: &str) -> String {
+    name.replace('\\', r"\\")
+}
+
 /// Number of uncommitted records, by group, topic and partition.
 pub const GROUP_LAG_RECORDS: &str = "duramen_group_lag_records";
 /// Time since the first of them was appended, in seconds.
@@ -147,7 +153,7 @@ pub(crate) fn group_lag(
     millis: u64,
 ) {
     let labels = [
-        ("group", group.to_string()),
+        ("group", label(&group.to_string())),
         ("topic", topic.to_owned()),
         ("partition", partition.to_string()),
     ];
@@ -251,8 +257,6 @@ pub(crate) fn partition_tier(tier: &PartitionTier) {
 
 pub(crate) fn tier(stalled: u32, disk_full_in_ms: Option<u64>) {
     metrics::gauge!(TIER_PARTITIONS_STALLED).set(f64::from(stalled));
-    // An alert can only see the increase of a series that exists.
-    store::count_damaged(0);
     if let Some(ms) = disk_full_in_ms {
         metrics::gauge!(TIER_DISK_FULL_SECONDS).set(Duration::from_millis(ms).as_secs_f64());
     }

@@ -7,6 +7,7 @@ mod image;
 mod memory;
 mod needs;
 mod objects;
+mod outage;
 mod progress;
 mod readers;
 mod report;
@@ -14,6 +15,7 @@ mod restore;
 mod save;
 mod security;
 mod selection;
+mod stale;
 mod topology;
 mod transactions;
 
@@ -27,16 +29,18 @@ use duramen_command::error::CliError;
 use duramen_command::signals::Signals;
 use duramen_command::{output, values};
 
-pub use self::catalog::update_catalogs;
+pub use self::catalog::{CatalogState, update_catalogs};
 pub(crate) use self::check::verify;
 pub use self::memory::{BackupError, MemoryArchive, SavedRange};
 use self::progress::Progress;
+use self::save::Scope;
 use crate::archive::Archive;
 
 const BACKUP_EXAMPLES: &str = "\
 Examples:
   duramen backup /mnt/backups/duramen
   duramen backup s3://backups/duramen --keep 14 --security --json
+  duramen backup s3://backups/users --security-only
 
 Saves all topics, queues and offsets of consumer groups while the cluster runs. Each run adds a
 numbered backup and copies only what is new, also after an interruption. Run only one backup at a
@@ -47,13 +51,15 @@ that partition before the transaction instead. The committed records behind the 
 then missing, and the programs that wrote them do not write them again after a restore.
 
 S3 uses AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION, or the machine's role. Other
-providers need AWS_ENDPOINT_URL, and AWS_ALLOW_HTTP=true if they have no TLS.";
+providers need AWS_ENDPOINT_URL, and AWS_ALLOW_HTTP=true if they have no TLS. If one rejects the
+checksums of uploads, set AWS_CHECKSUM_ALGORITHM to sha256 or none.";
 
 const RESTORE_EXAMPLES: &str = "\
 Examples:
   duramen restore /mnt/backups/duramen --servers new-1:7650
   duramen restore s3://backups/duramen --number 12 --replicas 3
   duramen restore /mnt/backups/duramen --topic orders --topic invoices
+  duramen restore s3://backups/users --security-only
 
 Creates the saved topics, or those named with --topic, with their queues and group offsets. None of
 these topics may exist. Records keep their offsets, so consumers and workers continue. Clients
@@ -72,6 +78,9 @@ pub struct BackupArgs {
     destination: String,
     #[command(flatten)]
     options: SaveOptions,
+    /// Save only users, API keys, ACLs and quotas; such backups need a destination of their own
+    #[arg(long, conflicts_with_all = ["last_stable", "transaction_wait"])]
+    security_only: bool,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -101,6 +110,9 @@ pub struct RestoreArgs {
     source: String,
     #[command(flatten)]
     options: RestoreOptions,
+    /// Add only the saved users, API keys, ACLs and quotas, and leave all topics as they are
+    #[arg(long, conflicts_with_all = ["topics", "replicas"])]
+    security_only: bool,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -132,12 +144,14 @@ pub struct RestoreOptions {
 pub(crate) async fn backup(args: BackupArgs, context: Context) -> Result<(), CliError> {
     let work = async {
         let client = args.client.connect(&context).await?;
-        let archive = Archive::create(&args.destination)?;
+        let archive = Archive::create(&args.destination)?.or_escaped().await?;
         if !archive.make_private() {
             output::note("warning: other users can read the destination, and chmod has no effect");
         }
+        let scope = if args.security_only { Scope::Security } else { Scope::Everything };
         let summary =
-            save::run(&client, &archive, &args.options, &context.env, &Progress::shown()).await?;
+            save::run(&client, &archive, &args.options, scope, &context.env, &Progress::shown())
+                .await?;
         summary.print("saved", &context)
     };
     until_signal(&context, Box::pin(work)).await
@@ -157,8 +171,11 @@ pub(crate) async fn restore(args: RestoreArgs, context: Context) -> Result<(), C
             wanted = restore::begun_catalog(&client, &archive).await?;
         }
         let number = archive.select(wanted).await?;
-        let summary =
-            restore::run(&client, &archive, number, &args.options, &Progress::shown()).await?;
+        let summary = if args.security_only {
+            restore::security_only(&client, &archive, number, &Progress::shown()).await?
+        } else {
+            restore::run(&client, &archive, number, &args.options, &Progress::shown()).await?
+        };
         summary.print("restored", &context)
     };
     until_signal(&context, Box::pin(work)).await

@@ -29,14 +29,16 @@ pub use error::{NodeError, with_causes};
 pub use identity::{Founder, Identity, IdentityError, Phase, RECOVERY_MARKER, is_recovering};
 pub use leadership::bounds;
 pub use leadership::successors::is_caught_up;
-pub use leadership::transfer::{ask_to_lead, lead};
+pub use leadership::transfer::{ask_to_lead, hand_over, lead};
 pub use lifecycle::{Lifecycle, NotServing, StartServices};
 pub use local_node::free_space::FreeSpace;
 pub use local_node::open_replica::{Attachments, OpenReplica};
 pub use local_node::refresh::{catch_up, find_fresh, wait_formed};
 pub use local_node::replicas::LocalReplicas;
 pub use local_node::scan::{Scan, Scanned};
-pub use local_node::{LocalNode, metadata_log, partition_log};
+pub use local_node::{
+    LocalNode, RESTORED_SEGMENT_BYTES, is_restored_through_tier, metadata_log, partition_log,
+};
 pub use metadata::{MetadataCopy, MetadataError, MetadataWriter};
 pub use options::{NodeOptions, SecurityOptions};
 pub use services::{NewReplica, Services};

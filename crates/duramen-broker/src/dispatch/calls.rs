@@ -41,6 +41,7 @@ impl Dispatch {
             PeerCall::Consumers(queues) => {
                 Ok(Answer::Consumers(features.housekeeping.own_consumers(&queues)))
             }
+            PeerCall::Store => Ok(Answer::Store(features.tier.store_state())),
             PeerCall::Grpc(origin, question) => {
                 features.housekeeping.answer_grpc(Caller::from(*origin), question).await
             }
@@ -76,7 +77,7 @@ impl Dispatch {
                 log.fetch_here(local, id, offset, bytes_max).await
             }
             LeaderCall::Transaction(call) => transactions.execute(local, id, *call).await,
-            LeaderCall::Schemas(change) => schemas.execute(local, id, *change).await,
+            LeaderCall::Schemas(change) => schemas.execute(local, caller, id, *change).await,
         }
     }
 }

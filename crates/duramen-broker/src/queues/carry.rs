@@ -66,6 +66,10 @@ impl LedQueues<'_> {
     ) -> Result<(), CarryError> {
         let local = self.local;
         let group = &self.handle.group;
+        if local.metadata().state().topic_by_id(self.id.topic).is_some_and(|it| it.is_restoring()) {
+            // The queues start later, and find the records of their messages in the tier.
+            return Ok(());
+        }
         let known = group.with_ledgers(Ledgers::metadata_index);
         local.metadata().wait_for(known).await.map_err(CarryError::CatchUp)?;
         let had_room = may_copy(local, group);

@@ -22,7 +22,7 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::time::Instant;
 
-use super::tiered;
+use super::{restoring, tiered};
 use crate::access::serving_node::ServingNode;
 use crate::deletion::{Confirmed, Deletion as _, Trim, confirm};
 use crate::error::BrokerError;
@@ -102,6 +102,10 @@ pub(super) async fn run(queues: &Queues, local: &Arc<ServingNode>) {
 /// Seals the active segment if it is too old. Returns the trim that is due according to this node's
 /// copy of the metadata.
 fn plan(local: &ServingNode, id: TopicPartition, handle: Arc<OpenReplica>) -> Option<Trim> {
+    if let Some(topic) = restoring::topic(local, id) {
+        return restoring::plan(&topic, id, handle)
+            .filter(|it| replicated_trim(local, it).is_some());
+    }
     let group = &handle.group;
     let (config, tier, first_offset) = {
         let state = local.metadata().state();

@@ -100,6 +100,9 @@ async fn execute(job: Job, queues: Queues, lane: Lane) -> Result<bool, BrokerErr
         Lane::Cleanup => Box::pin(job.clean_up(&queues)).await.map(|()| false),
     };
     notes(&job.handle).errors[lane as usize] = outcome.as_ref().err().map(BrokerError::describe);
+    if matches!((lane, &outcome), (Lane::Upload, Err(BrokerError::Tier { .. }))) {
+        job.bucket.health.doubt();
+    }
     drop(job);
     if outcome.is_err() {
         sleep(limits::TIER_RETRY).await;

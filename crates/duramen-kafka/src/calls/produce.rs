@@ -20,6 +20,7 @@ use duramen_transaction::TransactionalId;
 use duramen_types::{MetadataIndex, PartitionId, Term, TopicId};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
+use tokio::task::coop::consume_budget;
 use tokio::time::Instant;
 
 use super::{Answer, epoch, node_id, transactions};
@@ -50,6 +51,7 @@ pub(crate) async fn start(
     mut message: Reader,
 ) -> Result<BoxFuture<'static, Answer>, Rejected> {
     let request = ProduceRequest::read(&mut message)?;
+    let _charge = super::charge_answers(context, Api::Produce, &message).await?;
     // A large batch is stored without a copy if nothing else refers to its buffer.
     drop(message);
     let mut storing = Storing::new(context, header, &request);
@@ -101,6 +103,7 @@ impl<'a> Storing<'a> {
         for TopicProduceData { name, topic_id, partition_data } in topics {
             let mut queued = Vec::with_capacity(partition_data.len());
             for PartitionProduceData { index, records } in partition_data {
+                consume_budget().await;
                 let outcome = match (self.refused, joined.next()) {
                     (Some((code, reason)), _) => Err(Failure::Other(code, reason)),
                     (None, Some(Err(error))) => Err(Failure::Broker(error)),

@@ -111,6 +111,34 @@ pub(super) const TIER_MISSING: Check = Check {
     advice: "restart them with the same --tier URL as the other nodes",
 };
 
+pub(super) const TIER_STORE: Check = Check {
+    severity: Severity::Critical,
+    name: "tier-store",
+    problem: "nodes have a wrong, empty or unreadable object store",
+    advice: "check the store, and these nodes' --tier and credentials",
+};
+
+pub(super) const TIER_READS: Check = Check {
+    severity: Severity::Warning,
+    name: "tier-reads",
+    problem: "reads of old records from the object store have failed",
+    advice: "check the store; duramen verify TIER_URL names missing and damaged objects",
+};
+
+pub(super) const CATALOG_BEHIND: Check = Check {
+    severity: Severity::Warning,
+    name: "catalog-behind",
+    problem: "catalogs fail or are overdue, so a restore from the tier would lack recent changes",
+    advice: "check the store and the node's log",
+};
+
+pub(super) const CATALOG_STALE: Check = Check {
+    severity: Severity::Warning,
+    name: "catalog-stale",
+    problem: "the newest catalog lacks the current state of some partitions",
+    advice: "duramen verify TIER_URL names them; check their leaders and open transactions",
+};
+
 pub(super) const TIER_STALLED: Check = Check {
     severity: Severity::Warning,
     name: "tier-stalled",
@@ -245,6 +273,22 @@ pub(super) const DEAD_LETTER_OWNER: Check = Check {
     problem: "dead-letter settings have no owner, so they work with the permissions of other users",
     advice: "finalize a pending upgrade, and set each value again as the user whose permissions \
              should apply: duramen queue alter QUEUE --set KEY=VALUE",
+};
+
+pub(super) const ROUTE_SUSPENDED: Check = Check {
+    severity: Severity::Warning,
+    name: "servicebus-suspended",
+    problem: "forwarding or rule actions are suspended, so messages stay unchanged in their entity",
+    advice: "remove the label, or set it again as a user who may write to the topic: \
+             duramen queue alter QUEUE --set KEY=VALUE",
+};
+
+pub(super) const ROUTE_UNCHECKED: Check = Check {
+    severity: Severity::Note,
+    name: "servicebus-unchecked",
+    problem: "forwarding or rule actions were set without a check of their author's permissions",
+    advice: "review each label with duramen queue list --json, and remove it or set it again: \
+             duramen queue alter QUEUE --set KEY=VALUE",
 };
 
 pub(super) const NOT_ENFORCED: Check = Check {

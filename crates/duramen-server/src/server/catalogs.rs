@@ -4,9 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_broker::{Broker, TierOptions};
+use duramen_broker::{Broker, CatalogStatus, TierOptions};
+use duramen_copy::CatalogState;
 use duramen_env::{Env, TaskHandle};
-use duramen_types::{ClusterId, Timestamp};
+use duramen_types::ClusterId;
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;
@@ -52,6 +53,7 @@ impl Writer {
                 () = leading => {}
                 () = self.write_regularly(&broker, cluster, &newest) => {}
             }
+            broker.tier().set_catalog_status(None);
         }
     }
 
@@ -63,23 +65,30 @@ impl Writer {
         newest: &watch::Sender<Duration>,
     ) {
         let (interval, mut retry) = (self.tier.interval, limits::CATALOG_RETRY);
+        let mut status = CatalogStatus::new(self.env.clock.now());
+        broker.tier().set_catalog_status(Some(status.clone()));
         loop {
             let pause = match self.check_and_write(broker, cluster).await {
-                Ok(time) => {
+                Ok(CatalogState { time, stale_partitions }) => {
                     let millis = u64::try_from(time.as_millis()).unwrap_or(0);
                     newest.send_replace(Duration::from_millis(millis));
                     retry = limits::CATALOG_RETRY;
+                    status.newest = Some(time);
+                    status.stale_partitions = stale_partitions;
+                    status.last_error = None;
                     let age = self.env.clock.now().millis_since(time);
                     interval.saturating_sub(Duration::from_millis(age))
                 }
                 Err(error) => {
                     metrics::counter!(FAILURES).increment(1);
                     tracing::warn!(%error, "could not write a catalog to the tier");
+                    status.last_error = Some(error);
                     let pause = retry.min(interval);
                     retry = pause.saturating_mul(2);
                     pause
                 }
             };
+            broker.tier().set_catalog_status(Some(status.clone()));
             sleep(pause.max(limits::CATALOG_CHECK_INTERVAL)).await;
         }
     }
@@ -88,7 +97,7 @@ impl Writer {
         &self,
         broker: &Broker,
         cluster: ClusterId,
-    ) -> Result<Timestamp, String> {
+    ) -> Result<CatalogState, String> {
         broker.tier().check_store().await.map_err(|error| error.to_string())?;
         let task = self.env.tasks.request("catalog", self.clone().write(cluster));
         let written = task.finished().await.ok().flatten();
@@ -96,7 +105,7 @@ impl Writer {
     }
 
     /// Uses a thread, because a backup hashes and syncs files. Dropping the future cancels the work.
-    async fn write(self, cluster: ClusterId) -> Result<Timestamp, String> {
+    async fn write(self, cluster: ClusterId) -> Result<CatalogState, String> {
         let (_running, cancelled) = oneshot::channel::<()>();
         let (env, runtime) = (self.env.clone(), Handle::current());
         let work = move || {
@@ -106,7 +115,7 @@ impl Writer {
                 tokio::select! {
                     biased;
                     _ = cancelled => Err("the task was cancelled".to_owned()),
-                    time = updating => time.map_err(|error| error.full_text()),
+                    state = updating => state.map_err(|error| error.full_text()),
                 }
             })
         };
