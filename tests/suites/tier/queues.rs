@@ -1,8 +1,9 @@
 //! What queues keep in the tier, and what they write to the disks.
 
 use duramen_client::{Message, Queue, QueueChange, ReceiveOptions, Settled};
+use duramen_tests::tiered::objects;
 
-use super::harness::{Scene, TOPIC, pass, play, value};
+use super::harness::{Scene, TOPIC, pass, play, until, value};
 
 async fn create(scene: &Scene, name: &str, settings: &[(&str, &str)]) -> Queue {
     let change = QueueChange::default().topic(TOPIC).set("start", "earliest");
@@ -66,7 +67,7 @@ fn delayed_message_outlasts_its_object() {
             for (key, value) in ending {
                 scene.set(key, value).await.unwrap();
             }
-            scene.reach(|it| it.log_start_offset.get() == 20).await;
+            until(|| objects(&scene.store).is_empty()).await;
             finish(&queue, 0..1).await;
         });
     }
@@ -96,7 +97,7 @@ fn leased_message_outlasts_the_tier() {
         receive(&queue, 0).await;
         scene.set("remote.log.delete.on.disable", "true").await.unwrap();
         scene.set("remote.storage.enable", "false").await.unwrap();
-        scene.reach(|it| it.log_start_offset.get() == 20).await;
+        until(|| objects(&scene.store).is_empty()).await;
         finish(&queue, 0..1).await;
     });
 }
