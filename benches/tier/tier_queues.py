@@ -64,7 +64,7 @@ class Worker:
     def __init__(self, cluster: Cluster) -> None:
         files = [str(it) for it in PROTOS.glob("duramen/v1/*.proto")]
         subprocess.run([sys.executable, "-m", "grpc_tools.protoc", f"-I{PROTOS}", "--python_out=.", "--grpc_python_out=.", *files], check=True)
-        importlib.import_module("duramen").__path__.append(str(Path("duramen").resolve()))
+        sys.path.append(str(Path.cwd()))
         self.channel = importlib.import_module("grpc").insecure_channel(cluster.servers().split(",")[0])
 
     def call(self, service: str, method: str, **fields: Any) -> Any:
