@@ -1030,7 +1030,7 @@ pub struct BeatReply {
 }
 /// The state of the responding node. It is sent on urgent links whenever it changes. Nodes with an
 /// earlier version neither send nor read it.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeStatus {
     /// The disk is short of space, so leaders must not rely on this node for new records.
     #[prost(bool, tag = "1")]
@@ -1038,8 +1038,46 @@ pub struct NodeStatus {
     /// The node is about to stop, so leaders must not transfer their leadership to it.
     #[prost(bool, tag = "2")]
     pub stopping: bool,
+    /// Absent from nodes below feature level 14.
+    #[prost(message, optional, tag = "3")]
+    pub health: ::core::option::Option<NodeHealth>,
 }
-/// Asks for the receiver's clock. Sent only to nodes with feature level 1 or higher.
+/// What a node measures, so that each node can compare itself with the others.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NodeHealth {
+    #[prost(enumeration = "Sickness", tag = "1")]
+    pub sickness: i32,
+    /// The node was sick a short time ago, and does not want its leaderships back yet.
+    #[prost(bool, tag = "2")]
+    pub recovering: bool,
+    /// The usual duration of its recent syncs, rounded up. Absent if there were none.
+    #[prost(uint32, optional, tag = "3")]
+    pub sync_ms: ::core::option::Option<u32>,
+    /// How late its timers have recently been, rounded up.
+    #[prost(uint32, tag = "4")]
+    pub delay_ms: u32,
+    /// Whether it leads the metadata group or hears its leader.
+    #[prost(bool, tag = "5")]
+    pub has_metadata: bool,
+    /// The nodes that do not answer its beats.
+    #[prost(uint64, repeated, tag = "6")]
+    pub unreachable: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, repeated, tag = "7")]
+    pub backlogs: ::prost::alloc::vec::Vec<Backlog>,
+}
+/// An estimate of what a node has yet to copy from the reporting one.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Backlog {
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+    /// The part that is for voters, and not for new replicas.
+    #[prost(uint64, tag = "3")]
+    pub voter_bytes: u64,
+}
+/// Asks for the receiver's clock. Sent only to nodes with feature level 1 or higher. The reply is sent
+/// at once, so on a bulk link it is the receipt for all earlier frames.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClockCall {
     #[prost(uint64, tag = "1")]
@@ -1401,6 +1439,41 @@ impl LinkClass {
             "LINK_CLASS_UNSPECIFIED" => Some(Self::Unspecified),
             "LINK_CLASS_URGENT" => Some(Self::Urgent),
             "LINK_CLASS_BULK" => Some(Self::Bulk),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Sickness {
+    Unspecified = 0,
+    DiskHangs = 1,
+    DiskSlow = 2,
+    Unreachable = 3,
+    NoMetadata = 4,
+}
+impl Sickness {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "SICKNESS_UNSPECIFIED",
+            Self::DiskHangs => "SICKNESS_DISK_HANGS",
+            Self::DiskSlow => "SICKNESS_DISK_SLOW",
+            Self::Unreachable => "SICKNESS_UNREACHABLE",
+            Self::NoMetadata => "SICKNESS_NO_METADATA",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SICKNESS_UNSPECIFIED" => Some(Self::Unspecified),
+            "SICKNESS_DISK_HANGS" => Some(Self::DiskHangs),
+            "SICKNESS_DISK_SLOW" => Some(Self::DiskSlow),
+            "SICKNESS_UNREACHABLE" => Some(Self::Unreachable),
+            "SICKNESS_NO_METADATA" => Some(Self::NoMetadata),
             _ => None,
         }
     }

@@ -587,6 +587,16 @@ pub struct ClusterNode {
     /// Whether the node rejects records because its disk is nearly full.
     #[prost(bool, tag = "11")]
     pub disk_full: bool,
+    /// Why the node has stepped aside, such as "its disk hangs". Absent if it is healthy, or if the
+    /// responding node cannot reach it.
+    #[prost(string, optional, tag = "12")]
+    pub sickness: ::core::option::Option<::prost::alloc::string::String>,
+    /// An estimate of what its replicas have yet to copy from their leaders.
+    #[prost(uint64, tag = "13")]
+    pub copy_bytes: u64,
+    /// The expected time for that. Absent unless `copy_bytes` is falling.
+    #[prost(uint64, optional, tag = "14")]
+    pub copy_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeepNodeRequest {
