@@ -21,11 +21,13 @@ pub(crate) fn partition() -> Result<Arc<Config>, ConfigError> {
 /// (`Replica::note_growth`) and keeps up to a fifth of them below it, for followers that lag a
 /// little.
 pub(crate) fn state_machine(snapshot_entries: u64) -> Result<Arc<Config>, ConfigError> {
-    let config = Config {
-        max_in_snapshot_log_to_keep: limits::ENTRIES_KEPT_BEHIND_SNAPSHOT.min(snapshot_entries / 5),
-        ..base()
-    };
+    let config = Config { max_in_snapshot_log_to_keep: entries_kept(snapshot_entries), ..base() };
     Ok(Arc::new(config.validate()?))
+}
+
+/// The entries that a state machine keeps below its snapshot.
+pub(crate) fn entries_kept(snapshot_entries: u64) -> u64 {
+    limits::ENTRIES_KEPT_BEHIND_SNAPSHOT.min(snapshot_entries / 5)
 }
 
 fn base() -> Config {
@@ -50,8 +52,8 @@ fn base() -> Config {
         max_in_snapshot_log_to_keep: 0,
         purge_batch_size: 1,
         // The log reader limits the size in bytes.
-        max_payload_entries: 4_096,
-        max_append_entries: Some(4_096),
+        max_payload_entries: limits::APPEND_ENTRIES,
+        max_append_entries: Some(limits::APPEND_ENTRIES),
         broadcast_submitted_on_append: Some(true),
         api_channel_size: Some(limits::API_CHANNEL),
         notification_channel_size: Some(4_096),

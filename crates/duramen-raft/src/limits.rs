@@ -113,9 +113,102 @@ pub const TAIL_BYTES_MAX: u64 = 256 << 20;
 /// moment.
 pub const TAIL_BYTES_MIN: u64 = 128 << 10;
 
-/// An append stream ends itself if its oldest request has had no response for this long. openraft
-/// has no such timeout, and a hung stream would block the follower and retention forever.
-pub const APPEND_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// A follower refuses an append that it has not stored within this time.
+pub const APPEND_ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The same while its disk is short of space. Such appends must leave the link to those that free some.
+pub const APPEND_ANSWER_TIMEOUT_FULL: Duration = Duration::from_secs(2);
+
+/// A link with requests in flight is reopened if nothing arrives on it for this long.
+pub const LINK_STALL_TIMEOUT: Duration = Duration::from_secs(15);
+const _: () = assert!(LINK_STALL_TIMEOUT.as_secs() > APPEND_ANSWER_TIMEOUT.as_secs());
+
+/// Bytes of unanswered requests on one link, and so the memory that they take on each side.
+/// Catching up may use half of it.
+pub const LINK_BYTES_MAX: usize = 32 << 20;
+
+/// Bytes of entries that a partition may send in one turn while others wait.
+pub const TURN_BYTES: usize = 512 << 10;
+
+/// Live writes may fill a link with this many bytes, or with what it has carried in this time.
+pub const LIVE_QUEUE: (usize, Duration) = (4 << 20, Duration::from_millis(500));
+
+/// The same for catching up. Live writes and beats wait behind this queue.
+pub const CATCH_UP_QUEUE: (usize, Duration) = (1 << 20, Duration::from_millis(50));
+
+/// Reads for catching up that run at a time for one link. Each may return an entry of any size.
+pub const CATCH_UP_READS: usize = 2;
+
+/// A follower that has been behind for this long is catching up.
+pub const CATCH_UP_AFTER: Duration = Duration::from_secs(2);
+
+/// A link asks for a receipt after this many bytes.
+pub const RECEIPT_BYTES: usize = 256 << 10;
+
+/// A smaller message is sent without a question whether it is needed, and may use the urgent link.
+pub const SMALL_MESSAGE_BYTES: usize = 32 << 10;
+
+/// How often a stream that waits checks whether it should end.
+pub const STREAM_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How long followers may delay retention. Then they skip the records that it removes.
+pub const RETENTION_PATIENCE: Duration = Duration::from_secs(1);
+
+/// The same for compaction and state machines, whose followers must then copy the whole state.
+pub const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(60);
+
+/// How often a node checks its health.
+pub const HEALTH_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How long a symptom must last until a node is sick, and be gone until it is healthy. Lost links are
+/// reopened within this time.
+pub const SICK_AFTER: Duration = Duration::from_secs(2);
+
+/// The same for a slow disk. Healthy disks have shorter pauses.
+pub const SLOW_AFTER: Duration = Duration::from_secs(5);
+
+/// A sync of this age is a symptom if the other nodes are much faster.
+pub const SYNC_LATE: Duration = Duration::from_secs(2);
+
+/// A sync of this age is a symptom in any case, and a stopping node no longer waits for it.
+pub const SYNC_HUNG: Duration = Duration::from_secs(10);
+
+/// A sync of this age has failed, and stops the node. Linux resets a silent disk within a minute.
+pub const SYNC_FAILED: Duration = Duration::from_secs(120);
+
+/// A disk whose usual sync is faster is never slow.
+pub const SYNC_SLOW: Duration = Duration::from_millis(200);
+
+/// A slow disk takes this many times as long as those of a majority of the nodes.
+pub const SYNC_SLOW_FACTOR: u32 = 4;
+
+/// Syncs and delays of timers describe a node for this long.
+pub const HEALTH_MEMORY: Duration = Duration::from_secs(4);
+
+/// How long a node refuses leaderships after its sickness.
+pub const RECOVERY: Duration = Duration::from_secs(10);
+
+/// How often relapses double [`RECOVERY`]: up to about five minutes.
+pub const RECOVERY_DOUBLINGS: u32 = 5;
+
+/// A sickness within this time after the last one is a relapse.
+pub const RELAPSE_WITHIN: Duration = Duration::from_secs(600);
+
+/// How long the entries in flight of a leader that has resigned may still be committed, before their
+/// callers learn that the outcome is unknown.
+pub const RESIGN_GRACE: Duration = Duration::from_millis(500);
+
+/// Leaders of a node that resign in one tick. The other nodes need a millisecond for each election.
+pub const RESIGNATIONS_PER_TICK: usize = 12;
+
+/// A beat passes about this many tasks, and each is as late as the timers of a busy node.
+pub const PATIENCE_FACTOR: u32 = 8;
+
+/// The most that the timeouts of elections grow on busy nodes.
+pub const PATIENCE_LONGEST: Duration = Duration::from_secs(3);
+
+/// A node whose voters lack this many bytes gets no leaderships back.
+pub const CATCHING_UP_BYTES: u64 = 8 << 20;
 
 /// Entries that a follower may name when its log conflicts with a request. openraft names eight.
 pub const HINT_ENTRIES_MAX: usize = 64;
@@ -145,6 +238,9 @@ pub const APPEND_BYTES_IN_FLIGHT_MAX: usize = 8 << 20;
 
 /// Bytes of entries in one append request. A single larger entry is sent alone.
 pub const APPEND_BYTES_MAX: u64 = 2 << 20;
+
+/// Entries in one append request.
+pub const APPEND_ENTRIES: u64 = 4_096;
 
 /// Frames queued for sending on one link.
 pub const LINK_QUEUE_FRAMES: usize = 1_024;

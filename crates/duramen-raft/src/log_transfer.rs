@@ -52,7 +52,7 @@ impl LogPart {
     ) -> Result<Self, LogTransferError> {
         let (start, end) = (replica.log.start(), end_of(last));
         let frames = match from.filter(|from| *from >= start.first_index) {
-            Some(from) => replica.log.read(from, end, limits::APPEND_BYTES_MAX)?,
+            Some(from) => replica.log.read(from, end, limits::TURN_BYTES as u64)?,
             None => Vec::new(),
         };
         if start.first_index > end || frames.last().is_some_and(|it| it.header.end_index() > end) {

@@ -2,19 +2,22 @@
 //!
 //! Each node has two connections to every other node. The *urgent* one is for beats, votes, heartbeats,
 //! transfers and snapshots. The *bulk* one is for entries, so that many entries cannot delay a
-//! vote. All groups share these connections. When a connection is lost, requests in flight fail. An
-//! append stream ends when there are no more responses, because openraft sets no timeout. Replicas
+//! vote. All groups share these connections, and take turns on the bulk one. When a connection is
+//! lost or makes no progress, requests in flight fail. Replicas
 //! that lost acknowledged entries are detected here, and their responses are ignored.
 
 mod acknowledged;
 mod append_stream;
+mod backlog;
 mod client;
 mod commits;
+pub(crate) mod feed;
 mod handshake;
 mod link;
 mod links;
 pub(crate) mod receiver;
 pub(crate) mod service;
+mod window;
 
 pub(crate) use acknowledged::Acknowledged;
 pub use acknowledged::Loss;

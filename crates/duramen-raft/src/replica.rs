@@ -116,6 +116,8 @@ struct State {
     replay_target: LogIndex,
     /// The last entry that Raft has purged. The log is trimmed later.
     purged: Option<LogId>,
+    /// Since when a follower has delayed the next purge.
+    purge_delayed_since: Option<tokio::time::Instant>,
     /// Why the replica needs repair, if it does.
     damage: Option<String>,
     bytes_since_checkpoint: u64,

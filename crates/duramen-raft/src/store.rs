@@ -21,6 +21,7 @@ use crate::entry;
 use crate::limits;
 use crate::liveness::Mark;
 use crate::metrics;
+use crate::network::feed;
 use crate::replica::Replica;
 use crate::tracker::Tracker;
 use crate::types::{
@@ -280,7 +281,14 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        self.read(start, end, limits::APPEND_BYTES_MAX).await
+        // While a read waits for its turn, another leader may replace the entries. openraft then
+        // discards the result.
+        feed::read(&self.replica, (start, end), |bytes| {
+            let is_present = start >= self.first_index();
+            let end = if is_present { end.min(self.replica.log.end_index().get()) } else { start };
+            self.read(start, end, bytes)
+        })
+        .await
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {

@@ -40,8 +40,17 @@ pub(super) fn unreachable(reason: &str) -> RPCError<TypeConfig> {
 }
 
 /// Makes any error look like an unreachable replica.
-fn failed(error: impl std::error::Error + 'static) -> RPCError<TypeConfig> {
+pub(super) fn failed(error: impl std::error::Error + 'static) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::new(&error))
+}
+
+/// Turns a refusal into an error.
+fn accepted(reply: pb::RaftReply) -> Result<pb::raft_reply::Reply, RPCError<TypeConfig>> {
+    match reply.reply {
+        Some(pb::raft_reply::Reply::Refused(reason)) => Err(unreachable(&reason)),
+        Some(reply) => Ok(reply),
+        None => Err(unreachable("the replica sent an empty answer")),
+    }
 }
 
 /// What openraft learns about an append or a heartbeat.
@@ -119,7 +128,7 @@ impl RaftNetworkFactory<TypeConfig> for GroupNetworkFactory {
 pub(super) struct Target {
     group: GroupId,
     from: ReplicaId,
-    to: ReplicaId,
+    pub(super) to: ReplicaId,
 }
 
 impl Target {
@@ -136,16 +145,15 @@ impl Target {
         acknowledged.ask(self.to, request)
     }
 
-    /// Returns the message for an append request, and the size of its payloads.
+    /// Returns the message for an append request.
     pub(super) fn append_message(
         &self,
         seq: u64,
         request: &AppendEntriesRequest<TypeConfig>,
-    ) -> (pb::AppendRequest, usize) {
+    ) -> pb::AppendRequest {
         let frames = request.entries.iter().filter_map(|entry| entry.frame.as_ref());
         let entries: Vec<_> = frames.map(wire::frame_to_wire).collect();
-        let bytes = entries.iter().map(|entry| entry.payload.len()).sum();
-        let message = pb::AppendRequest {
+        pb::AppendRequest {
             stream: 0,
             seq,
             group: Some(self.address()),
@@ -153,8 +161,7 @@ impl Target {
             prev_log_id: request.prev_log_id.map(wire::log_id_to_wire),
             leader_commit: request.leader_commit.map(wire::log_id_to_wire),
             entries,
-        };
-        (message, bytes)
+        }
     }
 }
 
@@ -222,16 +229,9 @@ impl GroupNetwork {
         timeout: Duration,
     ) -> Result<pb::raft_reply::Reply, RPCError<TypeConfig>> {
         let link = self.link(class)?;
-        let reply = link.call(self.target.address(), call);
-        let reply = tokio::time::timeout(timeout, reply)
-            .await
-            .map_err(|_| unreachable(LATE))?
-            .map_err(failed)?;
-        match reply.reply {
-            Some(pb::raft_reply::Reply::Refused(reason)) => Err(unreachable(&reason)),
-            Some(reply) => Ok(reply),
-            None => Err(unreachable("the replica sent an empty answer")),
-        }
+        let reply = link.call(self.target.address(), call, None);
+        let reply = tokio::time::timeout(timeout, reply).await.map_err(|_| unreachable(LATE))?;
+        accepted(reply.map_err(failed)?)
     }
 
     async fn vote_call(
@@ -336,7 +336,8 @@ impl RaftNetworkV2<TypeConfig> for GroupNetwork {
                         .boxed()
                 }
             };
-            Ok(pipelined(network.target, Arc::clone(&network.acknowledged), link, input).boxed())
+            Ok(pipelined(&network.replica, network.target, &network.acknowledged, link, input)
+                .boxed())
         };
         opening.boxed()
     }

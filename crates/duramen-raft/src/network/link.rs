@@ -3,6 +3,8 @@
 //! Invariant: every request gets a response, fails when its link is lost, or times out at its
 //! caller. `Waiting` never contains requests of an earlier connection.
 
+mod connection;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -11,15 +13,16 @@ use std::time::Duration;
 use duramen_env::panics::lock;
 use duramen_env::{Env, TaskHandle};
 use duramen_net::Channel;
-use duramen_net::grpc::{Messages, call};
 use duramen_proto::internal as pb;
 use duramen_proto::internal::peer_frame::Frame;
 use duramen_types::{FeatureLevel, NodeId, Timestamp};
-use futures::Stream;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::handshake::{LINK_PATH, NodeIdentity};
+use self::connection::run;
+use super::backlog::Backlogs;
+use super::handshake::NodeIdentity;
+use super::window::{Receipt, Turn, Window};
 use crate::limits;
 
 /// Why a request has no response.
@@ -37,9 +40,9 @@ pub(super) enum LinkError {
 pub(super) type NumberedResult = (u64, Option<pb::AppendResult>);
 
 enum Outgoing {
-    Call(pb::RaftCall),
+    Call(pb::RaftCall, Option<Turn>),
     Heartbeat(pb::Heartbeat, oneshot::Sender<pb::AppendResult>),
-    Append(pb::AppendRequest),
+    Append(pb::AppendRequest, Turn),
     Beat(pb::Beat),
     Clock(pb::ClockCall),
 }
@@ -52,6 +55,11 @@ struct Waiting {
     streams: BTreeMap<u64, mpsc::Sender<NumberedResult>>,
     beats: BTreeMap<u64, oneshot::Sender<pb::BeatReply>>,
     clocks: BTreeMap<u64, oneshot::Sender<Timestamp>>,
+    /// The turns of unanswered requests, by stream and number, or by the id of a call and zero.
+    turns: BTreeMap<(u64, u64), Turn>,
+    receipts: BTreeMap<u64, Receipt>,
+    /// Bytes sent since the last request for a receipt.
+    since_receipt: usize,
 }
 
 struct Shared {
@@ -71,6 +79,10 @@ struct Shared {
     short_of_space: AtomicBool,
     /// Whether the other node has announced its stop.
     stopping: AtomicBool,
+    /// What the other node has last reported about itself.
+    health: Mutex<Option<Arc<pb::NodeHealth>>>,
+    window: Arc<Window>,
+    backlogs: Arc<Backlogs>,
     next_id: AtomicU64,
     waiting: Mutex<Waiting>,
 }
@@ -80,7 +92,6 @@ pub(super) struct Link {
     shared: Arc<Shared>,
     out: mpsc::Sender<Outgoing>,
     heartbeats: Semaphore,
-    large_appends: Arc<Semaphore>,
     _task: TaskHandle<()>,
 }
 
@@ -112,6 +123,9 @@ impl Link {
             level: AtomicU32::new(FeatureLevel::BASE.get()),
             short_of_space: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
+            health: Mutex::default(),
+            window: Arc::default(),
+            backlogs: Arc::default(),
             next_id: AtomicU64::new(1),
             waiting: Mutex::new(Waiting::default()),
         });
@@ -120,7 +134,6 @@ impl Link {
             shared,
             out,
             heartbeats: Semaphore::new(limits::HEARTBEATS_IN_FLIGHT_MAX),
-            large_appends: Arc::new(Semaphore::new(1)),
             _task: task,
         }
     }
@@ -150,18 +163,31 @@ impl Link {
         self.shared.stopping.load(Ordering::Relaxed)
     }
 
-    /// Sends a call and waits for its reply.
+    pub(super) fn health(&self) -> Option<Arc<pb::NodeHealth>> {
+        lock(&self.shared.health).clone()
+    }
+
+    pub(super) fn window(&self) -> &Arc<Window> {
+        &self.shared.window
+    }
+
+    pub(super) fn backlogs(&self) -> &Arc<Backlogs> {
+        &self.shared.backlogs
+    }
+
+    /// Sends a call and waits for its reply. A large call needs a turn.
     pub(super) async fn call(
         &self,
         group: pb::GroupAddress,
         call: pb::raft_call::Call,
+        turn: Option<Turn>,
     ) -> Result<pb::RaftReply, LinkError> {
         let id = self.shared.next_id();
         let (done, reply) = oneshot::channel();
         self.shared.lock().calls.insert(id, done);
         let _guard = RemoveCall { shared: &self.shared, id };
         let call = pb::RaftCall { id, group: Some(group), call: Some(call) };
-        self.send(Outgoing::Call(call))?;
+        self.send(Outgoing::Call(call, turn))?;
         reply.await.map_err(|_| LinkError::Down)
     }
 
@@ -254,25 +280,17 @@ pub(super) struct AppendLane {
 }
 
 impl AppendLane {
-    /// Sends an append request of this size. Waits while the link's queue is full.
-    ///
-    /// Large requests go one at a time, so that those behind them meet their deadlines. The caller
-    /// keeps the permit until it has the response.
+    /// Sends an append request. Waits while the link's queue is full.
     pub(super) async fn send(
         &self,
         mut request: pb::AppendRequest,
-        bytes: usize,
-    ) -> Result<Option<OwnedSemaphorePermit>, LinkError> {
-        let mut turn = None;
-        if bytes >= limits::APPEND_BYTES_IN_FLIGHT_MAX {
-            turn = Arc::clone(&self.link.large_appends).acquire_owned().await.ok();
-        }
+        turn: Turn,
+    ) -> Result<(), LinkError> {
         if !self.link.is_up() {
             return Err(LinkError::Down);
         }
         request.stream = self.stream;
-        let sent = self.link.out.send(Outgoing::Append(request)).await;
-        sent.map(|()| turn).map_err(|_| LinkError::Down)
+        self.link.out.send(Outgoing::Append(request, turn)).await.map_err(|_| LinkError::Down)
     }
 }
 
@@ -298,8 +316,16 @@ impl Shared {
         let mut waiters = Vec::new();
         for outgoing in batch {
             match outgoing {
-                Outgoing::Call(call) => frames.push(Frame::Call(call)),
-                Outgoing::Append(append) => frames.push(Frame::Append(append)),
+                Outgoing::Call(call, turn) => {
+                    let receipt = turn.and_then(|turn| self.keep_turn((call.id, 0), turn));
+                    frames.push(Frame::Call(call));
+                    frames.extend(receipt);
+                }
+                Outgoing::Append(append, turn) => {
+                    let receipt = self.keep_turn((append.stream, append.seq), turn);
+                    frames.push(Frame::Append(append));
+                    frames.extend(receipt);
+                }
                 Outgoing::Beat(beat) => frames.push(Frame::Beat(beat)),
                 Outgoing::Clock(call) => frames.push(Frame::ClockCall(call)),
                 Outgoing::Heartbeat(heartbeat, done) => {
@@ -318,9 +344,28 @@ impl Shared {
         frames.into_iter().map(|frame| pb::PeerFrame { frame: Some(frame) }).collect()
     }
 
+    /// Keeps a request's turn until its response. Returns a request for a receipt, if one is due.
+    fn keep_turn(&self, key: (u64, u64), mut turn: Turn) -> Option<Frame> {
+        let mut waiting = self.lock();
+        if self.level.load(Ordering::Relaxed) >= FeatureLevel::ONE.get() {
+            waiting.since_receipt += turn.bytes();
+        }
+        let mut frame = None;
+        if waiting.since_receipt >= limits::RECEIPT_BYTES {
+            let id = self.next_id();
+            let bytes = std::mem::take(&mut waiting.since_receipt);
+            waiting.receipts.insert(id, self.window.expect_receipt(bytes));
+            frame = Some(Frame::ClockCall(pb::ClockCall { id }));
+        }
+        turn.sent();
+        waiting.turns.insert(key, turn);
+        frame
+    }
+
     fn answered(&self, frame: Frame) {
         match frame {
             Frame::Reply(reply) => {
+                self.lock().turns.remove(&(reply.id, 0));
                 let waiter = self.lock().calls.remove(&reply.id);
                 if let Some(waiter) = waiter {
                     // The caller may have stopped waiting.
@@ -336,6 +381,7 @@ impl Shared {
                 }
             }
             Frame::AppendReply(reply) => {
+                self.lock().turns.remove(&(reply.stream, reply.seq));
                 let stream = self.lock().streams.get(&reply.stream).cloned();
                 if let Some(stream) = stream {
                     // The channel is never full, because the window is smaller. It is closed if the
@@ -344,6 +390,9 @@ impl Shared {
                 }
             }
             Frame::ClockReply(reply) => {
+                if let Some(receipt) = self.lock().receipts.remove(&reply.id) {
+                    receipt.confirm();
+                }
                 let waiter = self.lock().clocks.remove(&reply.id);
                 if let Some(waiter) = waiter {
                     // The caller may have given up.
@@ -351,6 +400,7 @@ impl Shared {
                 }
             }
             Frame::Status(status) => {
+                *lock(&self.health) = status.health.map(Arc::new);
                 self.stopping.store(status.stopping, Ordering::Relaxed);
                 self.short_of_space.store(status.short_of_space, Ordering::Relaxed);
             }
@@ -383,99 +433,4 @@ impl Shared {
         *self.lock() = Waiting::default();
         while queue.try_recv().is_ok() {}
     }
-}
-
-async fn run(shared: Arc<Shared>, queue: mpsc::Receiver<Outgoing>) {
-    let queue = Arc::new(tokio::sync::Mutex::new(queue));
-    let mut wait = limits::LINK_RETRY_MIN;
-    loop {
-        let reason = connect_and_pump(&shared, &queue).await;
-        let was_up = {
-            let mut down_since = lock(&shared.down_since);
-            let was_up = shared.up.swap(false, Ordering::Relaxed);
-            if was_up {
-                *down_since = Instant::now();
-            }
-            was_up
-        };
-        shared.stopping.store(false, Ordering::Relaxed);
-        shared.short_of_space.store(false, Ordering::Relaxed);
-        shared.fail_all(&mut *queue.lock().await);
-        let to = shared.channel.address();
-        if was_up {
-            tracing::info!(to, class = ?shared.class, reason, "peer link lost");
-            wait = limits::LINK_RETRY_MIN;
-        } else {
-            tracing::debug!(to, class = ?shared.class, reason, "could not open the peer link");
-        }
-        let jitter = shared.env.random.below(10);
-        tokio::time::sleep(wait + Duration::from_millis(jitter)).await;
-        wait = (wait * 2).min(limits::LINK_RETRY_MAX);
-    }
-}
-
-type Queue = Arc<tokio::sync::Mutex<mpsc::Receiver<Outgoing>>>;
-
-/// Opens the link and handles its messages until it is lost. Returns the reason.
-async fn connect_and_pump(shared: &Arc<Shared>, queue: &Queue) -> String {
-    // Ends `outgoing` together with this connection, even if it stays open for longer, because the
-    // next connection needs the queue.
-    let (_alive, ended) = oneshot::channel();
-    let requests = outgoing(Arc::clone(shared), Arc::clone(queue), ended);
-    let opened = call(&mut shared.channel.clone(), LINK_PATH, Box::pin(requests)).await;
-    let mut incoming: Messages<pb::PeerFrame> = match opened {
-        Ok(incoming) => incoming,
-        Err(status) => return status.message().to_owned(),
-    };
-    match tokio::time::timeout(limits::CALL_TIMEOUT, incoming.message()).await {
-        Ok(Ok(Some(pb::PeerFrame { frame: Some(Frame::Hello(hello)) }))) => {
-            if hello.cluster_id[..] != shared.local.cluster.as_bytes()[..] {
-                return "the node belongs to another cluster".to_owned();
-            }
-            shared.level.store(hello.level, Ordering::Relaxed);
-            if hello.node_id != shared.to.get() {
-                return format!("the address belongs to node {} now", hello.node_id);
-            }
-        }
-        Ok(Ok(_)) => return "the node did not send a greeting".to_owned(),
-        Ok(Err(status)) => return status.message().to_owned(),
-        Err(_) => return "the node did not send a greeting in time".to_owned(),
-    }
-    shared.up.store(true, Ordering::Relaxed);
-    shared.connected.notify_waiters();
-    loop {
-        match incoming.message().await {
-            Ok(Some(pb::PeerFrame { frame: Some(frame) })) => shared.answered(frame),
-            Ok(Some(pb::PeerFrame { frame: None })) => {}
-            Ok(None) => return "the node closed the link".to_owned(),
-            Err(status) => return status.message().to_owned(),
-        }
-    }
-}
-
-/// The messages that this side sends until `ended`: a greeting, and then everything from the queue.
-fn outgoing(
-    shared: Arc<Shared>,
-    queue: Queue,
-    ended: oneshot::Receiver<()>,
-) -> impl Stream<Item = pb::PeerFrame> + Send {
-    use futures::StreamExt as _;
-    let hello = shared.local.hello(shared.class, shared.to);
-    let state = (shared, queue, ended);
-    let rest = futures::stream::unfold(state, |(shared, queue, mut ended)| async move {
-        let mut batch = Vec::new();
-        let receiving =
-            async { queue.lock().await.recv_many(&mut batch, limits::LINK_QUEUE_FRAMES).await };
-        let taken = tokio::select! {
-            biased;
-            _ = &mut ended => 0,
-            taken = receiving => taken,
-        };
-        if taken == 0 {
-            return None;
-        }
-        let frames = shared.frames(batch);
-        Some((futures::stream::iter(frames), (shared, queue, ended)))
-    });
-    futures::stream::once(async move { hello }).chain(rest.flatten())
 }

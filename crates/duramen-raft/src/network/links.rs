@@ -13,6 +13,7 @@ use tokio::sync::{Notify, oneshot};
 
 use super::handshake::NodeIdentity;
 use super::link::Link;
+use crate::condition::Sickness;
 use crate::limits;
 
 /// All links of this node.
@@ -162,6 +163,27 @@ impl Links {
     /// Whether another node can be reached and has announced its stop.
     pub(crate) fn is_stopping(&self, node: NodeId) -> bool {
         self.lock().get(&node).is_some_and(|peer| peer.urgent.is_stopping())
+    }
+
+    /// What another node reports about itself; `None` if its link is down or its version is earlier.
+    pub(crate) fn health(&self, node: NodeId) -> Option<Arc<pb::NodeHealth>> {
+        self.lock().get(&node)?.urgent.health()
+    }
+
+    /// Why another node has stepped aside, if it can be reached.
+    pub(crate) fn sickness(&self, node: NodeId) -> Option<Sickness> {
+        Sickness::from_wire(self.health(node)?.sickness())
+    }
+
+    /// The other nodes.
+    pub(crate) fn nodes(&self) -> Vec<NodeId> {
+        self.lock().keys().copied().collect()
+    }
+
+    /// What the other nodes have yet to copy from this one.
+    pub(crate) fn backlogs(&self) -> Vec<pb::Backlog> {
+        let sum = |node| Some(self.get(node, pb::LinkClass::Bulk)?.backlogs().sum(node));
+        self.nodes().into_iter().filter_map(sum).filter(|backlog| backlog.bytes > 0).collect()
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<NodeId, Peer>> {

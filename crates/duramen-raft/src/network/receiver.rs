@@ -5,7 +5,7 @@
 //! the sender waits. Two rules keep a group with a slow or full disk from stopping the others on
 //! the link:
 //! - Each group of a batch of heartbeats is answered as soon as it is ready.
-//! - A request is parked no longer than its sender waits for the response.
+//! - A request that is parked for too long is refused.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -105,9 +105,13 @@ pub(super) async fn serve(
 async fn next_status(condition: &mut Option<watch::Receiver<NodeCondition>>) -> Option<Frame> {
     let condition = condition.as_mut()?;
     condition.changed().await.ok()?;
-    let NodeCondition { room, is_stopping } = *condition.borrow_and_update();
+    let NodeCondition { room, is_stopping, health } = condition.borrow_and_update().clone();
     let short_of_space = room != DiskRoom::Enough;
-    Some(Frame::Status(pb::NodeStatus { short_of_space, stopping: is_stopping }))
+    Some(Frame::Status(pb::NodeStatus {
+        short_of_space,
+        stopping: is_stopping,
+        health: Some(health),
+    }))
 }
 
 /// Returns the work for a frame, if there is any.
@@ -149,7 +153,7 @@ async fn append(groups: Arc<RaftGroups>, request: pb::AppendRequest) -> Frame {
         Ok(group) => match append_request(request) {
             Ok(request) => {
                 let bytes = request.entries.iter().map(|entry| entry.record_bytes() as u64).sum();
-                let time = limits::APPEND_ANSWER_TIMEOUT + limits::transfer_time(bytes);
+                let time = group.append_timeout() + limits::transfer_time(bytes);
                 let appended = timeout(time, append_to(&group, request)).await;
                 appended.unwrap_or_else(|elapsed| refused(late(elapsed)))
             }

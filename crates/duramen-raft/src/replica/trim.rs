@@ -11,11 +11,12 @@ use std::io;
 use duramen_env::panics::lock;
 use duramen_log::{LogError, LogStart};
 use duramen_types::LogIndex;
+use tokio::time::Instant;
 
 use super::Replica;
-use crate::checkpoints;
 use crate::tracker::Tracker;
 use crate::types::{LogId, SnapshotFile, end_of, log_id_before};
+use crate::{checkpoints, config, limits};
 
 impl Replica {
     /// Records that Raft no longer needs the entries up to a committed one. The log is trimmed in
@@ -25,6 +26,7 @@ impl Replica {
         self.log.set_committed(LogIndex::new(id.index));
         let mut state = self.lock();
         state.purged = state.purged.max(Some(id));
+        state.purge_delayed_since = None;
         drop(state);
         self.wake.notify_one();
     }
@@ -58,6 +60,27 @@ impl Replica {
         let purged_end = self.purged_end();
         let state = self.lock();
         state.log_start_target.max(Some(state.replay_target)).filter(|it| *it > purged_end)
+    }
+
+    /// Whether a follower that needs this entry must give up, and continue after a snapshot. openraft
+    /// purges nothing while a stream needs any entry before the newest snapshot.
+    pub(crate) fn is_purge_overdue(&self, needed: LogIndex) -> bool {
+        let mut snapshot_end = LogIndex::ZERO;
+        if self.machine.is_some() {
+            // It is locked while a snapshot is written.
+            let Ok(end) = self.snapshot_end.try_lock() else { return false };
+            let kept = config::entries_kept(self.snapshot_entries);
+            snapshot_end = LogIndex::new(end.get().saturating_sub(kept));
+        }
+        let mut state = self.lock();
+        let patience = if Some(needed) < state.log_start_target {
+            limits::RETENTION_PATIENCE
+        } else if needed < state.replay_target.max(snapshot_end) {
+            limits::SNAPSHOT_PATIENCE
+        } else {
+            return false;
+        };
+        state.purge_delayed_since.get_or_insert_with(Instant::now).elapsed() >= patience
     }
 
     /// Moves both starts as far as Raft and retention allow, and deletes the files before the log

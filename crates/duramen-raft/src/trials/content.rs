@@ -29,7 +29,7 @@ pub(super) fn stamped(producer: u64, base_sequence: u32, numbers: &[u64]) -> Pro
     batch(numbers, Some(stamp))
 }
 
-fn batch(numbers: &[u64], producer: Option<ProducerStamp>) -> Proposal {
+pub(super) fn batch(numbers: &[u64], producer: Option<ProducerStamp>) -> Proposal {
     let mut builder = BatchBuilder::new(Compression::None);
     for number in numbers {
         let value = value(*number);

@@ -1,22 +1,33 @@
 //! The simulated network with a gate on each outgoing connection. It can block one of two
-//! connections between the same nodes.
+//! connections between the same nodes, refuse them, or limit their speed.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
 
 use duramen_env::panics::lock;
 use duramen_env::{Connection, Listener, Net, SimNet};
 use futures::FutureExt as _;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Sleep, sleep};
 
 /// The gates of one node, by the target address.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Gate {
     taps: Arc<Mutex<BTreeMap<String, Vec<Arc<Tap>>>>>,
+    routes: Arc<Mutex<BTreeMap<String, Route>>>,
+}
+
+/// What happens to all connections to an address.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Route {
+    Open,
+    Refused,
+    Slow { bytes_per_ms: usize },
 }
 
 #[derive(Debug, Default)]
@@ -27,6 +38,15 @@ struct Tap {
 }
 
 impl Gate {
+    pub(super) fn set_route(&self, address: String, route: Route) {
+        lock(&self.routes).insert(address, route);
+    }
+
+    /// All bytes that were sent to an address.
+    pub(super) fn written(&self, address: &str) -> u64 {
+        lock(&self.taps)[address].iter().map(|tap| tap.written.load(Ordering::Relaxed)).sum()
+    }
+
     /// Blocks the busiest connection to an address, in both directions.
     pub(super) fn hang_busiest(&self, address: &str) {
         let taps = lock(&self.taps);
@@ -63,7 +83,9 @@ impl Net for GateNet {
             let connection = SimNet.connect(address).await?;
             let tap = Arc::new(Tap::default());
             lock(&self.0.taps).entry(address.to_owned()).or_default().push(Arc::clone(&tap));
-            Ok(Box::new(Tapped { connection, tap }) as Connection)
+            let gate = self.0.clone();
+            Ok(Box::new(Tapped { connection, tap, gate, address: address.to_owned(), pause: None })
+                as Connection)
         }
         .boxed()
     }
@@ -72,6 +94,9 @@ impl Net for GateNet {
 struct Tapped {
     connection: Connection,
     tap: Arc<Tap>,
+    gate: Gate,
+    address: String,
+    pause: Option<Pin<Box<Sleep>>>,
 }
 
 impl Tapped {
@@ -101,10 +126,24 @@ impl AsyncWrite for Tapped {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        bytes: &[u8],
+        mut bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         if self.is_shut(context) {
             return Poll::Pending;
+        }
+        if let Some(pause) = &mut self.pause {
+            ready!(pause.poll_unpin(context));
+            self.pause = None;
+        }
+        let route = lock(&self.gate.routes).get(&self.address).copied();
+        match route {
+            None | Some(Route::Open) => {}
+            Some(Route::Refused) => return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into())),
+            Some(Route::Slow { bytes_per_ms }) => {
+                bytes = &bytes[..bytes.len().min(20 * bytes_per_ms)];
+                let time = Duration::from_millis((bytes.len() / bytes_per_ms) as u64);
+                self.pause = (!time.is_zero()).then(|| Box::pin(sleep(time)));
+            }
         }
         let written = Pin::new(&mut self.connection).poll_write(context, bytes);
         if let Poll::Ready(Ok(count)) = written {

@@ -7,11 +7,13 @@ use duramen_proto::internal as pb;
 use duramen_types::{FeatureLevel, LogIndex};
 use openraft::errors::{RPCError, Unreachable};
 
-use super::{GroupNetwork, unreachable};
+use super::{GroupNetwork, accepted, failed, unreachable};
 use crate::limits;
 use crate::log_transfer::{LogPart, LogTransferError};
+use crate::network::link::Link;
+use crate::network::window::{Rank, Turn};
 use crate::state_transfer::{StateId, StatePart, install_timeout};
-use crate::types::{LogId, Snapshot, TypeConfig, Vote, end_of};
+use crate::types::{GroupId, LogId, Snapshot, TypeConfig, Vote, end_of};
 use crate::wire;
 
 impl GroupNetwork {
@@ -21,20 +23,22 @@ impl GroupNetwork {
         vote: Vote,
         snapshot: Snapshot,
     ) -> Result<pb::raft_reply::Reply, RPCError<TypeConfig>> {
-        self.wait_for_link().await?;
+        let link = self.wait_for_link().await?;
         let (meta, mut file) = (snapshot.meta, snapshot.snapshot);
-        let (mut class, mut timeout) = (pb::LinkClass::Urgent, limits::CALL_TIMEOUT);
         let mut sent = None;
         if let Some(last) = meta.last_log_id.filter(|_| file.keeps_records) {
-            self.send_records(vote, last).await?;
+            self.send_records(&link, vote, last).await?;
         }
         let level = self.link(pb::LinkClass::Urgent)?.level().unwrap_or(FeatureLevel::BASE);
         if file.state.len() > whole_state_bytes(level) {
             let state = std::mem::take(&mut file.state);
             let bytes = state.len() as u64;
-            (class, timeout) = (pb::LinkClass::Bulk, install_timeout(bytes));
             let id = StateId { vote, last: meta.last_log_id, bytes };
-            sent = Some(pb::SentState { bytes, crc32: self.send_state(id, &state).await? });
+            sent = Some(pb::SentState { bytes, crc32: self.send_state(&link, id, &state).await? });
+        }
+        let mut turn = None;
+        if file.state.len() > limits::SMALL_MESSAGE_BYTES {
+            turn = Some(self.wait_for_turn(&link).await);
         }
         let call = pb::raft_call::Call::Snapshot(pb::SnapshotCall {
             vote: Some(wire::vote_to_wire(&vote)),
@@ -43,12 +47,39 @@ impl GroupNetwork {
             data: file.encode(),
             sent,
         });
-        self.call_on(class, call, timeout).await
+        match turn {
+            Some(turn) => self.call_in_turn(&link, call, turn).await,
+            None => {
+                let timeout = install_timeout(sent.map_or(0, |sent| sent.bytes));
+                self.call_on(pb::LinkClass::Urgent, call, timeout).await
+            }
+        }
+    }
+
+    async fn wait_for_turn(&self, link: &Link) -> Turn {
+        let is_metadata = self.target.group == GroupId::Metadata;
+        link.window().turn(if is_metadata { Rank::Urgent } else { Rank::CatchUp }).await
+    }
+
+    /// Sends a call over the bulk link. It fails if the link makes no progress.
+    async fn call_in_turn(
+        &self,
+        link: &Link,
+        call: pb::raft_call::Call,
+        mut turn: Turn,
+    ) -> Result<pb::raft_reply::Reply, RPCError<TypeConfig>> {
+        turn.fill(call.encoded_len());
+        accepted(link.call(self.target.address(), call, Some(turn)).await.map_err(failed)?)
     }
 
     /// Sends a state in parts, starting with the first one that the replica lacks. Returns the
     /// checksum of the whole state.
-    async fn send_state(&self, id: StateId, state: &Bytes) -> Result<u32, RPCError<TypeConfig>> {
+    async fn send_state(
+        &self,
+        link: &Link,
+        id: StateId,
+        state: &Bytes,
+    ) -> Result<u32, RPCError<TypeConfig>> {
         let mut crc = crc32fast::Hasher::new();
         let (mut position, mut wanted) = (0, 0);
         while position < state.len() {
@@ -58,7 +89,8 @@ impl GroupNetwork {
             if wanted < end as u64 {
                 let part = StatePart { state: id, position: position as u64, data };
                 let call = pb::raft_call::Call::SnapshotPart(part.to_wire());
-                let reply = self.call_on(pb::LinkClass::Bulk, call, limits::CALL_TIMEOUT).await?;
+                let turn = self.wait_for_turn(link).await;
+                let reply = self.call_in_turn(link, call, turn).await?;
                 let pb::raft_reply::Reply::SnapshotPart(reply) = reply else {
                     return Err(unreachable("the replica sent an unexpected response"));
                 };
@@ -77,9 +109,17 @@ impl GroupNetwork {
 
     /// Sends the frames up to a snapshot's last entry, starting with the first one that the replica
     /// lacks.
-    async fn send_records(&self, vote: Vote, last: LogId) -> Result<(), RPCError<TypeConfig>> {
+    async fn send_records(
+        &self,
+        link: &Link,
+        vote: Vote,
+        last: LogId,
+    ) -> Result<(), RPCError<TypeConfig>> {
         let mut next = None;
         while next < Some(end_of(last)) {
+            let _listed =
+                link.backlogs().list(&self.replica, self.target.to, next.unwrap_or_default());
+            let turn = self.wait_for_turn(link).await;
             let replica = Arc::clone(&self.replica);
             let reading = move || LogPart::read(&replica, vote, last, next);
             let part = self.replica.env.tasks.blocking("log-part", reading).await;
@@ -90,8 +130,7 @@ impl GroupNetwork {
                 RPCError::Unreachable(Unreachable::new(&error))
             })?;
             let call = pb::raft_call::Call::LogPart(part.to_wire());
-            let timeout = install_timeout(call.encoded_len() as u64);
-            let reply = self.call_on(pb::LinkClass::Bulk, call, timeout).await?;
+            let reply = self.call_in_turn(link, call, turn).await?;
             let pb::raft_reply::Reply::LogPart(reply) = reply else {
                 return Err(unreachable("the replica sent an unexpected response"));
             };

@@ -1,0 +1,88 @@
+//! Followers behind a slow link.
+
+use std::time::Duration;
+
+use duramen_types::{NodeId, PartitionId, TopicId, TopicPartition};
+
+use super::cluster::{Cluster, PARTITION};
+use super::content::batch;
+use super::gate::Route;
+use super::node::{address, replica};
+use crate::GroupId;
+
+/// Commits entries of about 100 kB through a node.
+fn write(cluster: &mut Cluster, node: u64, id: GroupId, entries: u64) {
+    cluster.call(node, move |host| async move {
+        let group = host.group(id).unwrap();
+        for _ in 0..entries {
+            let proposed = group.propose(batch(&[7; 480], None), group.status().term).await;
+            proposed.unwrap().outcome().await.unwrap();
+        }
+    });
+}
+
+fn has_caught_up(cluster: &Cluster, id: GroupId) -> bool {
+    cluster.group(3, id).log_tip() == cluster.group(1, id).log_tip()
+}
+
+#[test]
+fn returning_node_gets_each_byte_once_and_live_writes_first() {
+    let mut cluster = Cluster::of_three(120);
+    let topic = TopicId::from_bytes([8; 16]);
+    let id = |it| GroupId::Partition(TopicPartition { topic, partition: PartitionId::new(it) });
+    let groups: Vec<_> = (0..12).map(id).collect();
+    groups.iter().for_each(|id| cluster.form(*id, &[1, 2, 3]));
+    cluster.crash(3, None);
+    groups.iter().for_each(|id| write(&mut cluster, 1, *id, 20));
+    let backlog: u64 = groups.iter().map(|id| cluster.group(1, *id).log_bytes()).sum();
+    cluster.node(1).gate.set_route(address(3), Route::Slow { bytes_per_ms: 2_000 });
+    cluster.start(3);
+    let copying = |cluster: &Cluster| cluster.node(2).host().unwrap().copying(NodeId::new(3));
+    cluster.until("another node knows the time", |cluster| copying(cluster).time.is_some());
+    assert!((backlog / 2..backlog).contains(&copying(&cluster).bytes));
+
+    let sent = |cluster: &Cluster| cluster.node(1).gate.written(&address(3));
+    let before = sent(&cluster);
+    cluster.write(1);
+    cluster.until("the live write has arrived", |cluster| has_caught_up(cluster, PARTITION));
+    assert!(sent(&cluster) - before < 2 << 20);
+
+    cluster
+        .until("one has caught up", |cluster| groups.iter().any(|id| has_caught_up(cluster, *id)));
+    assert!(sent(&cluster) > backlog / 2, "the partitions take turns");
+    cluster
+        .until("all have caught up", |cluster| groups.iter().all(|id| has_caught_up(cluster, *id)));
+    assert!(sent(&cluster) < backlog + backlog / 20, "{} of {backlog}", sent(&cluster));
+    cluster.until("nothing is left", |cluster| copying(cluster).bytes == 0);
+}
+
+#[test]
+fn new_leader_finds_the_end_of_a_follower_without_sending_what_it_has() {
+    let mut cluster = Cluster::of_three(121);
+    write(&mut cluster, 1, PARTITION, 80);
+    cluster.settle(PARTITION, &[1, 2, 3]);
+    cluster.crash(3, None);
+    write(&mut cluster, 1, PARTITION, 10);
+    cluster.call(1, |host| async move {
+        host.group(PARTITION).unwrap().transfer_leader(replica(2, 1)).await.unwrap();
+    });
+    cluster.pass(Duration::from_secs(2));
+    cluster.start(3);
+    cluster.settle(PARTITION, &[1, 2, 3]);
+    let sent = cluster.node(2).gate.written(&address(3));
+    assert!(sent < 1_600_000, "{sent}");
+}
+
+#[test]
+fn follower_at_half_the_written_rate_does_not_stop_retention() {
+    let mut cluster = Cluster::of_three(122);
+    cluster.node(1).gate.set_route(address(3), Route::Slow { bytes_per_ms: 500 });
+    for _ in 0..20 {
+        write(&mut cluster, 1, PARTITION, 10);
+        cluster.trim(PARTITION);
+        cluster.pass(Duration::from_secs(1));
+        let kept = cluster.group(1, PARTITION).log_bytes();
+        assert!(kept < 3_500_000, "{kept}");
+    }
+    cluster.settle(PARTITION, &[1, 2, 3]);
+}
