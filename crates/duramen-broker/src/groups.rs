@@ -165,8 +165,10 @@ impl Groups {
         }
         let leader = match find(local, shard) {
             Ok(_) => Some(local.host.identity().node),
-            // Without a replica, the redirect is only a guess. Kafka clients cannot follow another.
-            Err(BrokerError::NotLeader { .. }) if local.replicas.get(found.id).is_none() => {
+            // The redirect would be a guess, and Kafka clients cannot follow another.
+            Err(BrokerError::NotLeader { .. } | BrokerError::NoLeader)
+                if local.replicas.get(found.id).is_none() || local.sickness().is_some() =>
+            {
                 bounds::find_leaders(local, [found.id]).await.get(&found.id).map(|(node, _)| *node)
             }
             Err(BrokerError::NotLeader { leader: Some(node), .. }) => Some(node.id),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use duramen_raft::GroupId;
+use duramen_raft::{GroupId, Sickness};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use tokio::sync::watch;
@@ -36,6 +36,7 @@ pub(crate) async fn run(
         disk::run(local).boxed(),
         clock::run(local).boxed(),
         voters::run(local).boxed(),
+        follow_sickness(local).boxed(),
         services.run(),
     ]);
     tokio::select! {
@@ -44,6 +45,15 @@ pub(crate) async fn run(
         failed = metadata_stopped(local) => failed,
         failed = locate::run(local) => Err(failed),
         _ = loops.next() => Ok(()),
+    }
+}
+
+/// Fails the calls that wait for metadata while none can arrive, so that their clients move.
+async fn follow_sickness(local: &LocalNode) {
+    let mut sickness = None;
+    loop {
+        sickness = local.host.sickness_changed(sickness).await;
+        local.metadata().stalled.send_replace(sickness.is_some_and(Sickness::stops_metadata));
     }
 }
 

@@ -20,7 +20,7 @@ use duramen_env::panics::poisoned;
 use duramen_log::LogOptions;
 use duramen_metadata::{Node, State, Topic};
 use duramen_net::Places;
-use duramen_raft::{Clocks, FailStop, GroupId, RaftHost};
+use duramen_raft::{Clocks, FailStop, GroupId, RaftHost, Sickness};
 use duramen_types::{MetadataIndex, NodeId, Offset, ReplicaId, TopicPartition};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -148,7 +148,15 @@ impl LocalNode {
 
     /// Returns what the node is waiting for; `None` once it has caught up.
     pub fn awaited(&self) -> Option<String> {
+        if let Some(sickness) = self.sickness() {
+            return Some(format!("this node has stepped aside: {sickness}"));
+        }
         self.claimed_by().or_else(|| self.unready.borrow().clone())
+    }
+
+    /// Why this node has stepped aside, if it has.
+    pub fn sickness(&self) -> Option<Sickness> {
+        self.host.sickness(self.options.id)
     }
 
     /// Returns the last comparison of the nodes' clocks.

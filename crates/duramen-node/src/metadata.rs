@@ -38,6 +38,8 @@ pub struct MetadataCopy {
     state: RwLock<State>,
     applied: watch::Sender<MetadataIndex>,
     watchers: Watchers,
+    /// Set while this node receives no metadata, although others may.
+    pub(crate) stalled: watch::Sender<bool>,
     /// Set to the feature level of the state.
     level: ClusterLevel,
     /// The newest feature level that this node supports.
@@ -71,6 +73,7 @@ impl MetadataCopy {
             state: RwLock::new(State::default()),
             applied,
             watchers: Watchers::default(),
+            stalled: watch::Sender::default(),
             level,
             supported,
             access,
@@ -130,7 +133,13 @@ impl MetadataCopy {
         }
         let mut applied = self.applied.subscribe();
         let waited = applied.wait_for(|applied| *applied >= index);
-        match tokio::time::timeout(limits::METADATA_WAIT, waited).await {
+        let mut stalled = self.stalled.subscribe();
+        let waited = tokio::select! {
+            biased;
+            waited = tokio::time::timeout(limits::METADATA_WAIT, waited) => waited,
+            _ = stalled.wait_for(|is_stalled| *is_stalled) => return Err(stepped_aside()),
+        };
+        match waited {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(MetadataError::ShuttingDown),
             Err(_) => Err(MetadataError::Unavailable {
@@ -239,6 +248,11 @@ impl StateMachine for Machine {
     }
 }
 
+fn stepped_aside() -> MetadataError {
+    let reason = "the metadata group has no leader that this node can follow".to_owned();
+    MetadataError::Unavailable { reason }
+}
+
 /// Changes the metadata.
 #[derive(Clone, Debug)]
 pub struct MetadataWriter {
@@ -276,6 +290,9 @@ impl MetadataWriter {
         let mut wait = Duration::from_millis(10);
         let mut uncertain = false;
         loop {
+            if *self.copy.stalled.borrow() {
+                return Err(stepped_aside());
+            }
             let reason = match self.attempt(&encoded).await {
                 Attempt::Done(index, outcome) => {
                     self.copy.wait_for(index).await?;

@@ -7,6 +7,7 @@ mod leadership;
 mod log;
 mod maintenance;
 mod partition;
+mod resign;
 mod visit;
 
 use std::sync::Arc;
@@ -102,6 +103,7 @@ pub struct Proposed {
     answer: tokio::sync::oneshot::Receiver<ClientWriteResult<TypeConfig>>,
     term: Term,
     started: Instant,
+    resigned: watch::Receiver<Term>,
     _demand: Waiter,
 }
 
@@ -111,7 +113,12 @@ impl Proposed {
     /// # Errors
     /// [`ProposeError`]; `Unknown` after a change of leader.
     pub async fn outcome(self) -> Result<Applied, ProposeError> {
-        match self.answer.await {
+        let answer = tokio::select! {
+            biased;
+            answer = self.answer => answer,
+            () = resign::abandoned(self.resigned, self.term) => return Err(ProposeError::Unknown),
+        };
+        match answer {
             // Another leader's entry may have been applied at this index, after this one was
             // truncated.
             Ok(Ok(response)) if term_of(&response.log_id) != self.term => {
@@ -139,6 +146,8 @@ pub struct RaftGroup {
     members: Members,
     acknowledged: Arc<Acknowledged>,
     clock: GroupClock,
+    /// The last term whose entries this replica no longer waits for, because its node is sick.
+    resigned: watch::Sender<Term>,
     visits: std::sync::Mutex<Visits>,
     /// The callers that wait for this replica as their leader.
     demand: Waiters,
@@ -188,6 +197,7 @@ impl RaftGroup {
             members,
             acknowledged,
             clock,
+            resigned: watch::Sender::default(),
             visits: std::sync::Mutex::default(),
             demand: Waiters::default(),
             condition,
@@ -264,15 +274,27 @@ impl RaftGroup {
         }
     }
 
+    /// How long a leader's request may wait for this replica's disk.
+    pub(crate) fn append_timeout(&self) -> Duration {
+        match self.condition.borrow().room {
+            DiskRoom::Enough => limits::APPEND_ANSWER_TIMEOUT,
+            DiskRoom::Short | DiskRoom::Exhausted => limits::APPEND_ANSWER_TIMEOUT_FULL,
+        }
+    }
+
     /// Returns this replica's current role. Does no I/O and does not wait.
     #[must_use]
     pub fn status(&self) -> GroupStatus {
         let metrics = self.watched.server.borrow_watched();
         let stopped = metrics.state == ServerState::Shutdown;
+        let has_resigned = self.has_resigned(metrics.vote.leader_id.term);
         GroupStatus {
             term: Term::new(metrics.vote.leader_id.term),
-            is_leader: metrics.state == ServerState::Leader,
-            leader: metrics.current_leader.filter(|_| !stopped).map(ReplicaId::new),
+            is_leader: metrics.state == ServerState::Leader && !has_resigned,
+            leader: metrics
+                .current_leader
+                .filter(|_| !stopped && !has_resigned)
+                .map(ReplicaId::new),
             stopped,
         }
     }
@@ -323,10 +345,18 @@ impl RaftGroup {
     /// Waits until the status differs from `seen` and returns the new one.
     pub async fn status_changed(&self, seen: GroupStatus) -> GroupStatus {
         let mut metrics = self.watched.server.clone();
+        let mut resigned = self.resigned.subscribe();
         loop {
             let now = self.status();
-            if now != seen || metrics.changed().await.is_err() {
+            if now != seen {
                 return now;
+            }
+            tokio::select! {
+                biased;
+                changed = metrics.changed() => if changed.is_err() {
+                    return now;
+                },
+                _ = resigned.changed() => {}
             }
         }
     }
@@ -341,16 +371,18 @@ impl RaftGroup {
     /// one caller are appended in call order.
     ///
     /// # Errors
-    /// [`ProposeError::Stopped`] or [`ProposeError::TooLarge`]. [`Proposed::outcome`] returns the
-    /// others.
+    /// [`ProposeError`] if nothing was appended. [`Proposed::outcome`] can also fail.
     pub async fn propose(&self, proposal: Proposal, term: Term) -> Result<Proposed, ProposeError> {
         check_bytes(proposal.payload_bytes(), proposal.payload_bytes_max())?;
         let started = Instant::now();
         let _demand = self.prepare_write().await;
+        if self.has_resigned(term.get()) {
+            return Err(ProposeError::NotLeader { leader: None });
+        }
         let (responder, answer) = OneshotResponder::new_pair();
         let write = self.raft.write(proposal).with_leader(term.get()).responder(responder);
         write.await.map_err(|_| ProposeError::Stopped)?;
-        Ok(Proposed { answer, term, started, _demand })
+        Ok(Proposed { answer, term, started, resigned: self.resigned.subscribe(), _demand })
     }
 
     /// Proposes a new log start (retention) and waits for the outcome.

@@ -2,12 +2,13 @@
 
 use std::fmt;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use duramen_env::Tasks;
 use duramen_env::panics::poisoned;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
+use crate::health::{RunningSync, SyncWatch};
 use crate::limits;
 
 /// Called with the outcome of the sync that covered the request.
@@ -92,6 +93,7 @@ struct Shared {
     /// Limits the number of concurrent syncs of all logs in a data directory.
     permits: Arc<Semaphore>,
     file: Box<dyn Syncable>,
+    watch: OnceLock<Arc<SyncWatch>>,
     state: Mutex<State>,
 }
 
@@ -120,8 +122,14 @@ impl GroupCommit {
         file: impl Syncable,
     ) -> Self {
         let state = Mutex::new(State::default());
-        let shared = Shared { name, tasks, permits, file: Box::new(file), state };
+        let shared =
+            Shared { name, tasks, permits, file: Box::new(file), watch: OnceLock::new(), state };
         Self { shared: Arc::new(shared) }
+    }
+
+    /// Lets a watch see the syncs from now on.
+    pub(crate) fn report_to(&self, watch: &Arc<SyncWatch>) {
+        self.shared.watch.get_or_init(|| Arc::clone(watch));
     }
 
     /// Makes all data so far durable, maybe by a shared sync. `done` receives the outcome.
@@ -196,9 +204,7 @@ impl Shared {
     fn start_alone(self: &Arc<Self>, last: Synced) {
         let shared = Arc::clone(self);
         match Arc::clone(&self.permits).try_acquire_owned() {
-            Ok(permit) if last == Synced::Done => {
-                self.tasks.blocking_detached(self.name, move || shared.run(permit));
-            }
+            Ok(permit) if last == Synced::Done => self.spawn(permit),
             _ => self.tasks.critical(self.name, shared.wait(last)).detach(),
         }
     }
@@ -210,14 +216,23 @@ impl Shared {
         }
         // The semaphore is never closed.
         if let Ok(permit) = Arc::clone(&self.permits).acquire_owned().await {
-            let shared = Arc::clone(&self);
-            self.tasks.blocking_detached(self.name, move || shared.run(permit));
+            self.spawn(permit);
         }
     }
 
+    fn spawn(self: &Arc<Self>, permit: OwnedSemaphorePermit) {
+        let shared = Arc::clone(self);
+        let first = self.begin_sync();
+        self.tasks.blocking_detached(self.name, move || shared.run(permit, first));
+    }
+
+    fn begin_sync(&self) -> Option<RunningSync> {
+        self.watch.get().map(SyncWatch::begin)
+    }
+
     /// Runs some rounds of syncs on the current thread.
-    fn run(self: Arc<Self>, permit: OwnedSemaphorePermit) {
-        let last = self.sync_rounds();
+    fn run(self: Arc<Self>, permit: OwnedSemaphorePermit, first: Option<RunningSync>) {
+        let last = self.sync_rounds(first);
         drop(permit);
         if let Some(last) = last
             && self.is_wanted()
@@ -236,7 +251,7 @@ impl Shared {
     /// Syncs as long as requests are waiting, but only for a few rounds, so that other logs get
     /// their turn. Requests are notified from this thread, which saves a thread switch in the
     /// latency of acknowledgements. Returns `None` if a shared sync has taken over.
-    fn sync_rounds(self: &Arc<Self>) -> Option<Synced> {
+    fn sync_rounds(self: &Arc<Self>, mut first: Option<RunningSync>) -> Option<Synced> {
         for round in 0..limits::SYNC_ROUNDS {
             if self.lock().waiting.is_empty() {
                 break;
@@ -249,6 +264,7 @@ impl Shared {
                 state.needs_file = false;
                 std::mem::take(&mut state.waiting)
             };
+            let _sync = first.take().or_else(|| self.begin_sync());
             let outcome = match self.file.sync() {
                 Ok(Synced::Done) => Ok(()),
                 Ok(Synced::NoRoom) => {

@@ -230,6 +230,10 @@ impl HardState {
         Ok(Self { shared, commit })
     }
 
+    pub(crate) fn report_to(&self, watch: &Arc<crate::health::SyncWatch>) {
+        self.commit.report_to(watch);
+    }
+
     /// Returns the vote of a replica, if it has ever voted.
     pub(crate) fn get(&self, group: GroupId, replica: ReplicaId) -> Option<Vote> {
         lock(&self.shared.votes).live.get(&(group, replica)).copied()

@@ -4,6 +4,7 @@ mod changes;
 mod creating;
 mod error;
 mod files;
+mod health;
 mod journal;
 mod offline;
 mod opening;
@@ -39,6 +40,7 @@ use crate::condition::NodeCondition;
 use crate::fail_stop::FailStop;
 use crate::group::RaftGroup;
 use crate::hard_state::{HardState, Owner};
+use crate::health::{CopyHistory, Monitor, Past, SyncWatch};
 use crate::level::ClusterLevel;
 use crate::liveness::Mark;
 use crate::network::Links;
@@ -81,6 +83,8 @@ pub struct RaftHost {
     syncs: Arc<Semaphore>,
     upkeep: Arc<Semaphore>,
     sync_times: Arc<SyncTimes>,
+    sync_watch: Arc<SyncWatch>,
+    copying: Arc<CopyHistory>,
     condition: watch::Sender<NodeCondition>,
     level: ClusterLevel,
     time: ClusterTime,
@@ -128,6 +132,8 @@ impl RaftHost {
         let tasks = env.tasks.clone();
         let hard_state = Arc::new(HardState::open(&env.disk, dir, owner, has_replicas, tasks)?);
         let (level, sync_times) = (ClusterLevel::default(), Arc::<SyncTimes>::default());
+        let sync_watch = SyncWatch::new(Arc::clone(&env.clock));
+        hard_state.report_to(&sync_watch);
         let condition = watch::Sender::default();
         let parts = JournalParts {
             condition: condition.subscribe(),
@@ -137,12 +143,22 @@ impl RaftHost {
             hard_state: Arc::clone(&hard_state),
             level: level.clone(),
             times: Arc::clone(&sync_times),
+            watch: Arc::clone(&sync_watch),
         };
         let journal = NodeJournal::open(parts, journal)?;
         let releasing = Arc::clone(&journal).release(fail_stop.clone());
         let groups = Arc::new(RaftGroups::default());
         let links = Arc::new(Links::new(env, local));
-        let ticking = ticker::run(Arc::clone(&groups), Arc::clone(&links));
+        let copying = Arc::<CopyHistory>::default();
+        let monitor = Monitor {
+            own: local.node,
+            syncs: Arc::clone(&sync_watch),
+            copying: Arc::clone(&copying),
+            condition: condition.clone(),
+            fail_stop: fail_stop.clone(),
+            past: Past::default(),
+        };
+        let ticking = ticker::run(Arc::clone(&groups), Arc::clone(&links), monitor);
         let ticker = env.tasks.critical("group-ticker", ticking);
         let tasks = vec![ticker, env.tasks.critical("journal-release", releasing)];
         Ok(Arc::new(Self {
@@ -150,6 +166,8 @@ impl RaftHost {
             dir: dir.into(),
             local,
             sync_times,
+            sync_watch,
+            copying,
             links,
             groups,
             hard_state,
@@ -341,9 +359,23 @@ impl RaftHost {
         &self.upkeep
     }
 
-    /// Stops all replicas cleanly.
+    /// Sees all syncs.
+    #[cfg(test)]
+    pub(crate) const fn sync_watch(&self) -> &Arc<SyncWatch> {
+        &self.sync_watch
+    }
+
+    /// Stops all replicas cleanly, unless the disk hangs.
     pub async fn shutdown(&self) {
         lock(&self.tasks).clear();
+        tokio::select! {
+            biased;
+            () = self.close_all() => {}
+            () = self.fail_on_hang() => {}
+        }
+    }
+
+    async fn close_all(&self) {
         let ids: Vec<_> = self.groups.all().iter().map(|group| group.id()).collect();
         let close = |id| self.close_group(id);
         futures::stream::iter(ids).for_each_concurrent(limits::UPKEEP_IN_PARALLEL, close).await;

@@ -8,8 +8,8 @@
 //!   entry is committed once a majority has acknowledged it.
 //!
 //! Three rules are essential for safety, and each has a test: a leader does not resume its old term
-//! after a restart; the applied and committed indexes never exceed the durable log end; an append
-//! stream ends itself when responses stop.
+//! after a restart; the applied and committed indexes never exceed the durable log end; a link
+//! fails its requests when responses stop.
 
 mod checkpoint;
 mod checkpoints;
@@ -24,6 +24,7 @@ pub mod fuzz;
 mod group;
 mod group_commit;
 mod hard_state;
+mod health;
 mod host;
 mod level;
 pub mod limits;
@@ -49,6 +50,7 @@ mod version;
 mod waiters;
 mod wire;
 
+pub use condition::Sickness;
 pub use disk_room::{DiskRoom, keep_spare, release_spare};
 pub use duramen_partition::{
     BatchId, BatchSummary, Batches, Check, Checksums, ClockState, Clocks, ClusterTime,
@@ -59,6 +61,7 @@ pub use duramen_partition::{
 pub use fail_stop::FailStop;
 pub use group::{GroupStatus, ProposeError, Proposed, RaftGroup, check_entry_bytes};
 pub use hard_state::{HardStateError, SavedVote, VoteStore};
+pub use health::Copying;
 pub use host::{
     GroupOpenError, GroupSpec, HostError, LogEnd, OfflineReplica, RaftHost, SeenChanges,
     read_journal, read_state_machine,

@@ -20,6 +20,16 @@ pub const GROUPS_LED: &str = "duramen_groups_led";
 pub const GROUPS: &str = "duramen_groups";
 /// Number of these groups that hibernate: they are idle and have no timer.
 pub const GROUPS_HIBERNATING: &str = "duramen_groups_hibernating";
+/// 1 while this node has stepped aside because it is sick.
+pub const NODE_SICK: &str = "duramen_node_sick";
+/// An estimate of the bytes that this node's replicas have yet to copy.
+pub const COPY_BYTES: &str = "duramen_copy_bytes";
+
+#[expect(clippy::cast_precision_loss, reason = "an estimate")]
+pub(crate) fn health(is_sick: bool, copy_bytes: u64) {
+    metrics::gauge!(NODE_SICK).set(u8::from(is_sick));
+    metrics::gauge!(COPY_BYTES).set(copy_bytes as f64);
+}
 
 pub(crate) fn appended(bytes: usize, took: Duration) {
     metrics::counter!(APPEND_BYTES).increment(bytes as u64);

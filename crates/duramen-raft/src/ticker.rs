@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use self::schedule::Schedule;
 use crate::elections::Elections;
 use crate::group::{Next, Round};
+use crate::health::Monitor;
 use crate::liveness::Beats;
 use crate::network::Links;
 use crate::registry::RaftGroups;
@@ -24,7 +25,7 @@ fn tail_share(awake: usize) -> u64 {
 }
 
 /// Ticks until it is dropped.
-pub(crate) async fn run(groups: Arc<RaftGroups>, links: Arc<Links>) {
+pub(crate) async fn run(groups: Arc<RaftGroups>, links: Arc<Links>, mut monitor: Monitor) {
     let mut interval = tokio::time::interval(limits::TICK);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
     let mut ticker = Ticker {
@@ -38,6 +39,7 @@ pub(crate) async fn run(groups: Arc<RaftGroups>, links: Arc<Links>) {
         led: BTreeSet::new(),
         hibernating: BTreeSet::new(),
         heartbeats: 0,
+        resignations: 0,
         last_checked: None,
         tail_share: limits::TAIL_BYTES_MAX,
     };
@@ -47,6 +49,9 @@ pub(crate) async fn run(groups: Arc<RaftGroups>, links: Arc<Links>) {
         let is_beat = due >= last_beat + limits::HEARTBEAT_INTERVAL;
         if is_beat {
             last_beat = due;
+        }
+        if monitor.tick(due, &ticker.groups, &ticker.links) {
+            ticker.check_all(Instant::now());
         }
         ticker.tick(Instant::now(), is_beat);
     }
@@ -67,6 +72,8 @@ struct Ticker {
     hibernating: BTreeSet<GroupId>,
     /// Rounds of heartbeats that idle groups may still send in this tick.
     heartbeats: usize,
+    /// Leaders that may still resign in this tick.
+    resignations: usize,
     last_checked: Option<GroupId>,
     /// The memory of each awake log at the last tick. When it falls, all of them must shrink.
     tail_share: u64,
@@ -75,9 +82,7 @@ struct Ticker {
 impl Ticker {
     fn tick(&mut self, now: Instant, is_beat: bool) {
         if self.beats.receive(&self.groups) {
-            // Leaders come first, because their followers campaign unless they are covered again.
-            self.checks.add_all(self.groups.ids(None, usize::MAX), &self.led, now);
-            self.awake.hurry(now);
+            self.check_all(now);
         }
         for id in self.groups.sources.newly_late(now) {
             // A replica in use must not wait behind idle ones.
@@ -102,7 +107,14 @@ impl Ticker {
         }
     }
 
+    fn check_all(&mut self, now: Instant) {
+        // Leaders come first, because their followers campaign unless they are covered again.
+        self.checks.add_all(self.groups.ids(None, usize::MAX), &self.led, now);
+        self.awake.hurry(now);
+    }
+
     fn visit_due(&mut self, now: Instant) {
+        self.resignations = limits::RESIGNATIONS_PER_TICK;
         self.heartbeats = limits::IDLE_HEARTBEATS_PER_TICK;
         if self.awake.is_due(GroupId::Metadata, now) {
             self.visit(GroupId::Metadata, now);
@@ -137,7 +149,8 @@ impl Ticker {
         };
         let (beats, tail_share) = (&self.beats, tail_share(self.awake.len() + 1));
         let heartbeats = &mut self.heartbeats;
-        let visited = group.visit(&mut Round { now, beats, tail_share, heartbeats });
+        let resignations = &mut self.resignations;
+        let visited = group.visit(&mut Round { now, beats, tail_share, heartbeats, resignations });
         set_member(&mut self.led, id, visited.is_leader);
         set_member(&mut self.hibernating, id, group.hibernates());
         if visited.was_marked || visited.next != Next::Nothing {

@@ -24,5 +24,7 @@ mod producers;
 mod replication;
 mod restarts;
 mod segments;
+mod sickness;
+mod slow_links;
 mod state_machines;
 mod trims;

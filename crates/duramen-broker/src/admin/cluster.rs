@@ -5,7 +5,7 @@ use duramen_metadata::{
     Command, Node, Outcome, Refusal, RemoveError, check_room, plan_finalize, plan_remove_node,
 };
 use duramen_node::reports;
-use duramen_raft::{ClockState, GroupId};
+use duramen_raft::{ClockState, Copying, GroupId, Sickness};
 use duramen_types::label::{POSITION_IDS_PENDING, POSITION_IDS_UNTIL};
 use duramen_types::{ClusterId, FeatureLevel, MetadataIndex, NodeId};
 
@@ -72,6 +72,10 @@ pub struct NodeDescription {
     /// How far its clock is ahead of those of a majority, in milliseconds. `None` if its clock is
     /// not known, or if no majority agrees.
     pub clock_ahead_ms: Option<i64>,
+    /// Why it has stepped aside.
+    pub sickness: Option<Sickness>,
+    /// What its replicas have left to copy.
+    pub copying: Copying,
 }
 
 impl Admin {
@@ -107,6 +111,8 @@ impl Admin {
             disk_full: local.is_disk_full(node.id),
             leaving: state.is_leaving(node.id),
             clock_ahead_ms: clocks.ahead_ms.get(&node.id).copied().filter(|_| is_time_known),
+            sickness: local.host.sickness(node.id),
+            copying: local.host.copying(node.id),
         });
         Ok(ClusterDescription {
             cluster: local.writer.cluster,

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use duramen_boxed::boxed;
 use duramen_node::{Unanswered, choose_node, forward, note_leader, wait_formed};
+use duramen_raft::Sickness;
 use duramen_types::{FeatureLevel, MetadataIndex, NodeId, TopicPartition};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
@@ -78,6 +79,7 @@ pub(crate) async fn await_applied(local: &ServingNode, index: MetadataIndex) {
     let can_ask = local.metadata().level() >= FeatureLevel::THREE;
     let mut nodes: Vec<NodeId> = local.metadata().state().nodes().map(|node| node.id).collect();
     nodes.retain(|node| can_ask && *node != own && local.host.is_node_up(*node));
+    nodes.retain(|node| !local.host.sickness(*node).is_some_and(Sickness::stops_metadata));
     let others =
         join_all(nodes.into_iter().map(|node| send(local, node, PeerCall::AwaitApplied(index))));
     let all = futures::future::join(others, local.metadata().wait_for(index));

@@ -92,7 +92,11 @@ impl Schemas {
         group.wait_for_write_lease().await;
         let (log_end, mut progress) = (group.log_end(), group.progress());
         let applied = progress.wait_for(|now| now.applied_end >= log_end || now.leader_term > term);
-        let before = *applied.await.map_err(|_| BrokerError::NoLeader)?;
+        let before = tokio::select! {
+            biased;
+            applied = applied => *applied.map_err(|_| BrokerError::NoLeader)?,
+            () = group.abandoned(term) => return Err(BrokerError::NoLeader),
+        };
         if before.high_watermark != offset {
             return Ok(false);
         }

@@ -146,7 +146,8 @@ async fn wait_for_leaders(local: &Arc<ServingNode>, topic: &mut Arc<Topic>) {
     }
 }
 
-/// Finds the leaders of partitions without a replica on this node.
+/// Finds the leaders of partitions without a replica on this node. The replicas of a sick node do not
+/// learn of new leaders, so it asks for all.
 async fn find_remote_leaders(
     local: &Arc<ServingNode>,
     topics: impl Iterator<Item = &Arc<Topic>>,
@@ -154,7 +155,9 @@ async fn find_remote_leaders(
     let partitions = topics.flat_map(|topic| {
         topic.partitions().map(|(partition, _)| TopicPartition { topic: topic.id, partition })
     });
-    let remote: Vec<_> = partitions.filter(|id| local.replicas.get(*id).is_none()).collect();
+    let is_sick = local.sickness().is_some();
+    let remote: Vec<_> =
+        partitions.filter(|id| is_sick || local.replicas.get(*id).is_none()).collect();
     if remote.is_empty() { BTreeMap::new() } else { find_leaders(local, remote).await }
 }
 
@@ -172,7 +175,7 @@ fn routes(
         let serves = || local.replicas.get(place).is_some_and(|it| it.group.has_serving_leader());
         let here = local.leader_of(&found).filter(|_| partition.formed || serves());
         let here = here.map(|(node, term)| (node, Some(term)));
-        let leader = here.or_else(|| elsewhere.get(&place).copied());
+        let leader = elsewhere.get(&place).copied().or(here);
         let replicas: Vec<NodeId> = partition.replicas.iter().map(|replica| replica.node).collect();
         let is_up = |node: &&NodeId| **node == this_node || local.host.is_node_up(**node);
         let reachable = replicas.iter().filter(is_up).copied().collect();

@@ -2,7 +2,7 @@
 //!
 //! Each replica must have caught up once, and a lost or damaged one must have been replaced.
 //! Partitions that cannot get a leader do not count. Neither do replicas that are still moving to
-//! this node, because no majority depends on them. A node that has been ready once stays ready.
+//! this node, because no majority depends on them. A node catches up only once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -98,11 +98,7 @@ pub(crate) fn likely_leader(local: &LocalNode, id: TopicPartition) -> Option<Nod
     if let Some(replica) = known.and_then(|leader| partition.member(leader)) {
         return Some(replica.node);
     }
-    let own = local.host.identity().node;
-    let others = partition.members().map(|replica| replica.node).filter(|node| *node != own);
-    let others: Vec<NodeId> = others.collect();
-    let up = others.iter().find(|node| local.host.is_node_up(**node));
-    up.or(others.first()).copied()
+    local.best_informed(partition.members().map(|replica| replica.node))
 }
 
 /// Returns the offset range of a partition that this node leads.
@@ -129,6 +125,10 @@ async fn here(local: &LocalNode, id: TopicPartition, offset: Offset) -> Option<B
 
 /// Queries a node. The responses are in the order of the questions, and may be incomplete.
 async fn ask_node(local: &LocalNode, node: NodeId, questions: &Questions) -> Vec<pb::Bounds> {
+    if local.sickness().is_some() && !local.host.is_node_up(node) {
+        // The client should not wait here, but ask another node.
+        return Vec::new();
+    }
     let Some(address) = local.host.node_address(node) else { return Vec::new() };
     let mut client =
         PeerServiceClient::new(local.channels.channel(&local.env, node, &address, false));

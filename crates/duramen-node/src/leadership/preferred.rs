@@ -90,7 +90,8 @@ impl Returns {
     ) -> Vec<(TopicPartition, NodeId)> {
         let now = Instant::now();
         let since = |node| (node, self.fit_since.get(&node).copied().unwrap_or(now));
-        self.fit_since = fit_nodes(local).into_iter().map(since).collect();
+        let fit = fit_nodes(local).into_iter().filter(|node| !local.host.is_recovering(*node));
+        self.fit_since = fit.map(since).collect();
         let mut replicas = self.scan.next(local);
         let displaced = std::mem::take(&mut self.displaced).into_iter();
         replicas.extend(displaced.filter_map(|id| Some((id, local.replicas.get(id)?))));

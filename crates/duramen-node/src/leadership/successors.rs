@@ -8,13 +8,14 @@ use duramen_types::{NodeId, ReplicaId};
 use crate::limits;
 use crate::local_node::LocalNode;
 
-/// Returns the nodes that would keep a leadership: they are reachable, neither stopping nor
-/// leaving, have disk space, and their clocks are not known to be wrong.
+/// Returns the nodes that would keep a leadership: they are reachable, healthy, neither stopping
+/// nor leaving, have disk space, and their clocks are not known to be wrong.
 pub(crate) fn fit_nodes(local: &LocalNode) -> BTreeSet<NodeId> {
     let (clocks, state) = (local.clocks(), local.metadata().state());
     let is_fit = |node: &NodeId| {
         local.host.has_room(*node)
             && !local.host.is_stopping(*node)
+            && local.host.sickness(*node).is_none()
             && !state.is_leaving(*node)
             && (clocks.state == ClockState::Unknown
                 || !clocks.ahead_ms.contains_key(node)

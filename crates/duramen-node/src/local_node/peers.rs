@@ -88,6 +88,13 @@ impl LocalNode {
         joining.insert(replica, node);
     }
 
+    /// Chooses the node to ask for a partition's leader. A sick one may not know it.
+    pub fn best_informed(&self, nodes: impl Iterator<Item = NodeId>) -> Option<NodeId> {
+        let others = nodes.filter(|node| *node != self.options.id);
+        others
+            .min_by_key(|node| (!self.host.is_node_up(*node), self.host.sickness(*node).is_some()))
+    }
+
     /// Whether a node is up and has less free space than its reserve.
     pub fn is_disk_full(&self, node: NodeId) -> bool {
         self.host.is_node_up(node) && !self.host.has_room(node)

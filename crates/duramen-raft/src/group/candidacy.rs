@@ -1,5 +1,7 @@
 //! When a replica campaigns, and when it may vote.
 
+use std::time::Duration;
+
 use duramen_env::panics::lock;
 use duramen_env::planted::{Planted, is_planted};
 use duramen_types::ReplicaId;
@@ -10,6 +12,7 @@ use openraft::raft::VoteRequest;
 use tokio::time::Instant;
 
 use super::RaftGroup;
+use crate::condition::patience;
 use crate::liveness::Mark;
 use crate::types::{GroupId, RaftNodeId, TypeConfig, Vote};
 use crate::{limits, metrics};
@@ -44,7 +47,9 @@ impl RaftGroup {
             let committed = metrics.committed_membership_config.membership();
             let is_leaving = committed.voter_ids().any(|id| id == own)
                 && !is_planted(Planted::CampaignOnlyAsEffectiveVoter);
-            if metrics.state == ServerState::Leader || !(voters.contains(&own) || is_leaving) {
+            let is_leader = metrics.state == ServerState::Leader
+                && !self.has_resigned(metrics.vote.leader_id.term);
+            if is_leader || !(voters.contains(&own) || is_leaving) {
                 return None;
             }
             (voters, metrics.vote)
@@ -61,12 +66,28 @@ impl RaftGroup {
         let place = if retry.is_some() { 0 } else { self.place(voters, &vote, heard.is_some()) };
         let wait = limits::ELECTION_TIMEOUT_MIN + limits::SUCCESSOR_DELAY.saturating_mul(place);
         let mut due = silent_since + wait.min(limits::ELECTION_TIMEOUT_MAX);
+        if heard.is_some() {
+            due += self.patience_with(ReplicaId::new(vote.leader_id.voted_for));
+        }
         due = due.max(retry.unwrap_or(due));
         if self.condition.borrow().is_stopping {
             // It must campaign in the end, because it may have the only complete log.
             due += limits::ELECTION_TIMEOUT_MAX;
         }
+        if self.condition.borrow().sickness().is_some() {
+            due += 2 * limits::ELECTION_TIMEOUT_MAX;
+        }
         Some(Candidacy { due, is_reserve: place > 0, is_retry: retry.is_some() })
+    }
+
+    /// How much longer a leader may be silent because its node or this one lacks CPU time. An election
+    /// would only add work. A node that has ended closes its link, and is replaced as fast as ever.
+    pub(super) fn patience_with(&self, leader: ReplicaId) -> Duration {
+        let Some(node) = self.node_of(leader).filter(|node| self.links.is_up(*node)) else {
+            return Duration::ZERO;
+        };
+        let other_ms = self.links.health(node).map_or(0, |health| health.delay_ms);
+        patience(other_ms.max(self.condition.borrow().health.delay_ms))
     }
 
     /// Returns how many voters campaign before this one. A silent leader is not counted. After a
@@ -76,7 +97,11 @@ impl RaftGroup {
         voters.retain(|voter| {
             let node = self.node_of(ReplicaId::new(*voter));
             *voter == own
-                || node.is_some_and(|it| self.links.is_up(it) && !self.links.is_stopping(it))
+                || node.is_some_and(|it| {
+                    self.links.is_up(it)
+                        && !self.links.is_stopping(it)
+                        && self.links.sickness(it).is_none()
+                })
         });
         let is_leader_first = !was_heard && voters.contains(&leader);
         if is_leader_first && leader == own {
@@ -98,6 +123,9 @@ impl RaftGroup {
         self.restart_election_timeout();
         self.clock.note_campaign();
         metrics::election();
+        if let Some(vote) = self.resigned_vote() {
+            return self.campaign_after_resigning(vote);
+        }
         // With pre-vote, so that a healthy leader is not disturbed.
         self.raft.trigger().elect(true).now_or_never().is_some()
     }

@@ -20,6 +20,8 @@ pub(super) struct GroupClock {
     campaigned_ms: AtomicU64,
     /// The last term whose leader wanted to transfer its leadership.
     pub(super) handed_over_term: AtomicU64,
+    /// The last term in which this replica has resigned.
+    pub(super) resigned_term: AtomicU64,
 }
 
 impl GroupClock {
@@ -30,6 +32,7 @@ impl GroupClock {
             retry_ms: AtomicU64::new(0),
             campaigned_ms: AtomicU64::new(0),
             handed_over_term: AtomicU64::new(0),
+            resigned_term: AtomicU64::new(0),
         }
     }
 

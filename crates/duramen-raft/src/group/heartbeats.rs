@@ -41,7 +41,8 @@ impl RaftGroup {
         // Everything depends on the metadata, so its heartbeats never stop.
         let may_cover = self.id() != GroupId::Metadata
             && !self.is_handed_over(vote.leader_id.term)
-            && stalled_for < limits::LEADER_STALL_MAX;
+            && (stalled_for < limits::LEADER_STALL_MAX
+                || stalled_for < limits::LEADER_STALL_MAX + self.patience_with(self.replica()));
         covers.retain(|id| {
             may_cover && matched.contains_key(&id.get()) && self.acknowledged.is_trusted(id)
         });

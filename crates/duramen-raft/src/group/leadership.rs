@@ -25,7 +25,7 @@ impl RaftGroup {
     }
 
     /// Time since the last request or beats were sent that a majority has answered.
-    fn lease_age(&self) -> Option<Duration> {
+    pub(super) fn lease_age(&self) -> Option<Duration> {
         let answered = self.request_age()?;
         let confirmed = (answered > limits::TICK).then(|| self.confirmed_ago()).flatten();
         Some(confirmed.map_or(answered, |confirmed| confirmed.min(answered)))
@@ -145,6 +145,14 @@ impl RaftGroup {
         let ago =
             if self.status().is_leader { self.led_ago() } else { Some(self.leader_silent_for()) };
         self.has_serving_leader() && ago.is_some_and(|ago| ago < time)
+    }
+
+    /// Whether this replica leads and reaches a majority, or has just heard a leader.
+    pub(crate) fn has_leader(&self) -> bool {
+        if self.status().is_leader {
+            return self.has_majority(|node| self.links.answers(node));
+        }
+        self.heard_leader().is_some_and(|at| at.elapsed() < limits::MAJORITY_SILENCE_MAX)
     }
 
     /// Tells followers about commits without the usual delay, because clients read from them.

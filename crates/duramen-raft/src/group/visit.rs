@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use duramen_env::panics::lock;
-use duramen_types::LogIndex;
+use duramen_types::{LogIndex, ReplicaId};
 use tokio::time::Instant;
 
 use super::{Candidacy, RaftGroup};
@@ -19,6 +19,8 @@ pub(crate) struct Round<'a> {
     pub(crate) tail_share: u64,
     /// Rounds of heartbeats that idle groups may still send.
     pub(crate) heartbeats: &'a mut usize,
+    /// Leaders that may still resign.
+    pub(crate) resignations: &'a mut usize,
 }
 
 /// The result of a visit.
@@ -58,6 +60,8 @@ pub(super) struct Visits {
     pub(super) disk_behind: Option<(Instant, Option<LogIndex>)>,
     /// Since when the leader has had work at each visit.
     pub(super) working_since: Option<Instant>,
+    /// The successor of a leader that has resigned, until openraft has accepted the transfer.
+    pub(super) successor: Option<ReplicaId>,
 }
 
 impl Visits {
@@ -106,6 +110,7 @@ impl RaftGroup {
         let mut visits = lock(&self.visits);
         let mark = liveness.attention.take();
         visits.note(mark, now);
+        let is_to_resign = self.resign_if_sick(&mut visits, round);
         let status = self.status();
         if std::mem::replace(&mut visits.was_leader, status.is_leader) && !status.is_leader {
             liveness.covers.retain(|_| false);
@@ -122,6 +127,9 @@ impl RaftGroup {
             next = self.lead(&mut visits, round);
         } else if !liveness.following.is_covered() {
             candidacy = self.candidacy();
+        }
+        if is_to_resign && next == Next::Nothing {
+            next = Next::Retry;
         }
         let is_metadata = self.id() == GroupId::Metadata && !status.stopped;
         let is_urgent = is_metadata || (self.is_shard() && candidacy.is_some());

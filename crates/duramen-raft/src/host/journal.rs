@@ -28,6 +28,7 @@ use crate::condition::NodeCondition;
 use crate::disk_room::{DiskRoom, is_full};
 use crate::group_commit::Turn;
 use crate::hard_state::HardState;
+use crate::health::{RunningSync, SyncWatch};
 use crate::level::ClusterLevel;
 use crate::limits;
 
@@ -63,6 +64,7 @@ pub(super) struct JournalParts {
     pub(super) hard_state: Arc<HardState>,
     pub(super) level: ClusterLevel,
     pub(super) times: Arc<SyncTimes>,
+    pub(super) watch: Arc<SyncWatch>,
     pub(super) condition: watch::Receiver<NodeCondition>,
 }
 
@@ -184,13 +186,15 @@ impl NodeJournal {
         if !std::mem::replace(&mut queue.is_writing, true) {
             drop(queue);
             let writer = Arc::clone(self);
-            self.parts.env.tasks.blocking_detached("journal-sync", move || writer.write());
+            let sync = self.parts.watch.begin();
+            self.parts.env.tasks.blocking_detached("journal-sync", move || writer.write(sync));
         }
         None
     }
 
     /// Writes batches as long as logs wait. What arrives during a sync forms the next batch.
-    fn write(&self) {
+    fn write(&self, first: RunningSync) {
+        let mut first = Some(first);
         loop {
             let mut waiting = {
                 let mut queue = lock(&self.queue);
@@ -201,6 +205,7 @@ impl NodeJournal {
                 return;
             }
             while !waiting.is_empty() {
+                let _sync = first.take().unwrap_or_else(|| self.parts.watch.begin());
                 let mut taken = Vec::with_capacity(waiting.len());
                 let error = match self.write_batch(&mut waiting, &mut taken) {
                     Ok(journal) => {

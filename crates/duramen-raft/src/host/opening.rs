@@ -220,6 +220,8 @@ impl RaftHost {
         let journal = (group != GroupId::Metadata).then(|| Arc::clone(&self.journal));
         let sync = LogSync { log: Arc::clone(&log), clock, times, journal };
         let tasks = self.env.tasks.clone();
+        let commit = GroupCommit::new("log-sync", tasks, Arc::clone(&self.syncs), sync);
+        commit.report_to(&self.sync_watch);
         ReplicaParts {
             env: self.env.clone(),
             group,
@@ -228,7 +230,7 @@ impl RaftHost {
             dir: self.replica_dir(group, id),
             log,
             hard_state: Arc::clone(&self.hard_state),
-            commit: GroupCommit::new("log-sync", tasks, Arc::clone(&self.syncs), sync),
+            commit,
             machine,
             level: self.level.clone(),
             time: self.time.clone(),

@@ -174,8 +174,9 @@ impl Scene {
     }
 }
 
+/// With a second replica, the leader would step aside.
 fn with_cut_off_leader(change: Change) {
-    play(3, async move |scene| {
+    play(1, async move |scene| {
         scene.alter(change.deleting).await;
         scene.cut_off();
         scene.alter(change.keeping).await;

@@ -135,12 +135,8 @@ impl ServingNode {
 
     /// Returns a redirect to another replica's node, if this node has no replica.
     fn elsewhere(&self, found: &ResolvedPartition) -> Option<BrokerError> {
-        let own = self.host.identity().node;
         let partition = found.topic.partition(found.id.partition)?;
-        let others = partition.members().filter(|replica| replica.node != own);
-        let nodes: Vec<_> = others.map(|replica| replica.node).collect();
-        let up = nodes.iter().find(|node| self.host.is_node_up(**node));
-        let node = *up.or(nodes.first())?;
+        let node = self.best_informed(partition.members().map(|replica| replica.node))?;
         let leader = self.metadata().state().node(node).cloned().map(Box::new);
         Some(BrokerError::NotLeader { leader, leader_epoch: duramen_types::Term::ZERO })
     }
@@ -152,6 +148,12 @@ impl ServingNode {
     ) -> Option<(NodeId, duramen_types::Term)> {
         let handle = self.replicas.get(found.id)?;
         let status = handle.group.status();
+        if self.sickness().is_some()
+            && !status.is_leader
+            && handle.group.leader_silent_for() >= limits::LEADER_SILENCE
+        {
+            return None;
+        }
         let node = self.node_of_replica(found, status.leader?)?;
         Some((node.id, status.term))
     }

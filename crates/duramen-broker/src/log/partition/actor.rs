@@ -106,7 +106,9 @@ impl Actor {
                     Some(item) => self.gather(item),
                     None => return,
                 },
-                () = disk_pause(), if is_disk_behind => {}
+                () = disk_pause(), if is_disk_behind => {
+                    self.check_term();
+                }
             }
         }
     }
@@ -127,15 +129,15 @@ impl Actor {
     /// Returns the term in which this replica may accept batches. If the term has changed, forgets
     /// everything that was in flight.
     fn check_term(&mut self) -> Option<Term> {
-        let term = self.group.serving_term()?;
-        if term != self.term {
-            self.term = term;
+        let term = self.group.serving_term();
+        if term != Some(self.term) {
+            self.term = term.unwrap_or_default();
             self.overlay.clear();
             for item in self.gathered.clear() {
                 self.answer(item, Err(BrokerError::NoLeader));
             }
         }
-        Some(term)
+        term
     }
 
     fn accept(&mut self, item: ProduceItem, term: Term) {
@@ -195,7 +197,12 @@ impl Actor {
                     group.check_producer(&batch, 0) == Check::Duplicate(base_offset)
                 })
             };
-            let answer = if is_committed(group.progress(), end, term, is_there).await {
+            let is_stored = tokio::select! {
+                biased;
+                is_stored = is_committed(group.progress(), end, term, is_there) => is_stored,
+                () = group.abandoned(term) => false,
+            };
+            let answer = if is_stored {
                 // The batch may have been appended by an earlier leader. Its append time is unknown
                 // if it was trimmed.
                 let appended = group.appended_at(base_offset).await;

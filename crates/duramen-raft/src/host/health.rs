@@ -1,0 +1,47 @@
+//! Tells which nodes are sick or catching up.
+
+use duramen_types::NodeId;
+
+use super::RaftHost;
+use crate::condition::Sickness;
+use crate::health::{Copying, hang_reason};
+use crate::limits;
+
+impl RaftHost {
+    /// Why a node has stepped aside; `None` if it is healthy or cannot be reached.
+    #[must_use]
+    pub fn sickness(&self, node: NodeId) -> Option<Sickness> {
+        if node == self.local.node {
+            self.condition.borrow().sickness()
+        } else {
+            self.links.sickness(node)
+        }
+    }
+
+    /// Waits until this node's sickness differs from `seen`, and returns it.
+    pub async fn sickness_changed(&self, seen: Option<Sickness>) -> Option<Sickness> {
+        drop(self.condition.subscribe().wait_for(|condition| condition.sickness() != seen).await);
+        self.sickness(self.local.node)
+    }
+
+    /// Whether another node was sick a short time ago, or is still catching up.
+    #[must_use]
+    pub fn is_recovering(&self, node: NodeId) -> bool {
+        self.links.health(node).is_some_and(|health| health.recovering)
+            || self.copying(node).voter_bytes >= limits::CATCHING_UP_BYTES
+    }
+
+    /// What a node has left to copy from the leaders that this node can reach.
+    #[must_use]
+    pub fn copying(&self, node: NodeId) -> Copying {
+        self.copying.of(node).unwrap_or_default()
+    }
+
+    /// Waits until a sync hangs, and marks the node as failed.
+    pub(super) async fn fail_on_hang(&self) {
+        while self.sync_watch.oldest() < limits::SYNC_HUNG {
+            tokio::time::sleep(limits::HEALTH_INTERVAL).await;
+        }
+        self.fail_stop.fail(hang_reason(self.sync_watch.oldest()));
+    }
+}
