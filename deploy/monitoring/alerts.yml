@@ -8,6 +8,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Node {{ $labels.instance }} does not answer. Run duramen doctor.
+      - alert: DuramenNodeSick
+        expr: duramen_node_sick > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: Node {{ $labels.instance }} has stepped aside because of its disk or its network. Run duramen doctor.
       - alert: DuramenPartitionsWithoutLeader
         expr: duramen_replicas_without_leader > 0
         for: 2m

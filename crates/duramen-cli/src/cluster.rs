@@ -2,14 +2,19 @@
 
 mod balance;
 
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
-use duramen_client::{Admin, ClusterDescription, ConfigEntry, Finalized, NodeDescription};
+use duramen_client::{
+    Admin, ClusterDescription, ConfigEntry, Finalized, NodeDescription, NodeHealth,
+};
 use duramen_command::connect::ClientArgs;
 use duramen_command::context::Context;
 use duramen_command::error::CliError;
 use duramen_command::{output, table};
 use duramen_report::objects::{ClusterJson, NodeJson};
 use duramen_types::plural;
+use indicatif::{DecimalBytes, HumanDuration};
 use serde::Serialize;
 
 use super::recover;
@@ -108,9 +113,11 @@ async fn note_timestamp_limits(admin: &Admin) {
 }
 
 async fn describe(args: DescribeArgs, context: Context) -> Result<(), CliError> {
-    let cluster = args.client.connect(&context).await?.admin().describe_cluster().await?;
+    let admin = args.client.connect(&context).await?.admin();
+    let cluster = admin.describe_cluster().await?;
+    let health = admin.describe_health().await?;
     if context.json {
-        return output::json(&cluster_json(cluster));
+        return output::json(&cluster_json(cluster, &health));
     }
     let controller = table::or_dash(cluster.controller);
     let ClusterDescription { id, this_node, topics, partitions, leaderless_partitions, .. } =
@@ -135,12 +142,31 @@ async fn describe(args: DescribeArgs, context: Context) -> Result<(), CliError> 
             "the disk of node {id} is full: free space or lower the retention\n"
         ))?;
     }
+    health.iter().try_for_each(print_health)?;
     let rows = cluster.nodes.into_iter().map(row);
     let header = [
         "NODE", "ALIVE", "VOTER", "LEADS", "HOLDS", "ADDRESS", "PEERS", "HTTP", "RACK", "VERSION",
         "LEVEL", "CLOCK",
     ];
     table::print(&header, rows.collect())
+}
+
+fn print_health(health: &NodeHealth) -> Result<(), CliError> {
+    let id = health.id;
+    if let Some(cause) = &health.sickness {
+        output::line(&format!("node {id} has stepped aside: {cause}\n"))?;
+    }
+    if health.copy_bytes == 0 {
+        return Ok(());
+    }
+    let time = match health.copy_ms {
+        Some(ms) => format!("about {}", HumanDuration(Duration::from_millis(ms))),
+        None => "not falling yet".to_owned(),
+    };
+    output::line(&format!(
+        "node {id} has {} left to copy: {time}\n",
+        DecimalBytes(health.copy_bytes)
+    ))
 }
 
 fn row(node: NodeDescription) -> Vec<String> {
@@ -184,7 +210,8 @@ struct FinalizedJson {
     previous: u32,
 }
 
-fn cluster_json(cluster: ClusterDescription) -> ClusterJson {
+fn cluster_json(cluster: ClusterDescription, health: &[NodeHealth]) -> ClusterJson {
+    let health_of = |id| health.iter().find(|it| it.id == id);
     let nodes = cluster.nodes.into_iter().map(|node| NodeJson {
         node: node.id.get(),
         grpc: node.address,
@@ -200,6 +227,9 @@ fn cluster_json(cluster: ClusterDescription) -> ClusterJson {
         leaving: node.leaving,
         disk_full: node.disk_full,
         clock_ahead_ms: node.clock_ahead_ms,
+        sickness: health_of(node.id).and_then(|it| it.sickness.clone()),
+        copy_bytes: health_of(node.id).map_or(0, |it| it.copy_bytes),
+        copy_ms: health_of(node.id).and_then(|it| it.copy_ms),
     });
     ClusterJson {
         cluster_id: cluster.id.to_string(),

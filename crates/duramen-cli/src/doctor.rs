@@ -119,6 +119,9 @@ fn listed(listed: &v1::ClusterNode) -> NodeJson {
         leaving: listed.leaving,
         disk_full: listed.disk_full,
         clock_ahead_ms: listed.clock_ahead_ms,
+        sickness: listed.sickness.clone(),
+        copy_bytes: listed.copy_bytes,
+        copy_ms: listed.copy_ms,
     }
 }
 

@@ -23,7 +23,7 @@ use crate::{ClientError, PartitionOffsets, Start, limits};
 pub use moves::{ReplacementDescription, ReplicaMove};
 #[cfg(feature = "fuzz")]
 pub(crate) use nodes::describe_node;
-pub use nodes::{ClusterDescription, Finalized, NodeDescription};
+pub use nodes::{ClusterDescription, Finalized, NodeDescription, NodeHealth};
 
 /// A topic to create.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -70,7 +70,7 @@ pub use admin::groups::{
 pub use admin::security::{NewKey, SecurityAdmin};
 pub use admin::transactions::TransactionDescription;
 pub use admin::{
-    Admin, ClusterDescription, ConfigEntry, Finalized, NewTopic, NodeDescription,
+    Admin, ClusterDescription, ConfigEntry, Finalized, NewTopic, NodeDescription, NodeHealth,
     PartitionDescription, ReplacementDescription, ReplicaMove, TopicDescription,
 };
 pub use bytes::Bytes;

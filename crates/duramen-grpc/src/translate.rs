@@ -233,6 +233,9 @@ pub(crate) fn cluster(cluster: &ClusterDescription) -> v1::DescribeClusterRespon
         disk_full: described.disk_full,
         leaving: described.leaving,
         clock_ahead_ms: described.clock_ahead_ms,
+        sickness: described.sickness.map(|it| it.to_string()),
+        copy_bytes: described.copying.bytes,
+        copy_ms: described.copying.time.and_then(|it| it.as_millis().try_into().ok()),
     });
     v1::DescribeClusterResponse {
         cluster_id: Bytes::copy_from_slice(cluster.cluster.as_bytes()),

@@ -44,6 +44,13 @@ pub struct NodeJson {
     pub disk_full: bool,
     /// How far the node's clock is ahead of those of a majority.
     pub clock_ahead_ms: Option<i64>,
+    /// Why the node has stepped aside.
+    pub sickness: Option<String>,
+    /// An estimate of what its replicas have left to copy.
+    #[serde(default)]
+    pub copy_bytes: u64,
+    /// The expected time for that, if the bytes are falling.
+    pub copy_ms: Option<u64>,
 }
 
 /// A topic.

@@ -72,7 +72,35 @@ pub struct NodeDescription {
     pub clock_ahead_ms: Option<i64>,
 }
 
+/// Whether a node is sick or catching up, as far as the responding node knows.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NodeHealth {
+    /// The node's id.
+    pub id: NodeId,
+    /// Why the node has stepped aside, such as "its disk hangs".
+    pub sickness: Option<String>,
+    /// An estimate of what its replicas have left to copy.
+    pub copy_bytes: u64,
+    /// The expected time for that in milliseconds, if the bytes are falling.
+    pub copy_ms: Option<u64>,
+}
+
 impl Admin {
+    /// Describes the health of each node.
+    ///
+    /// # Errors
+    /// [`ClientError::Timeout`].
+    pub async fn describe_health(&self) -> Result<Vec<NodeHealth>, ClientError> {
+        let health = |node: v1::ClusterNode| NodeHealth {
+            id: NodeId::new(node.node.unwrap_or_default().id),
+            sickness: node.sickness,
+            copy_bytes: node.copy_bytes,
+            copy_ms: node.copy_ms,
+        };
+        Ok(self.cluster.describe_cluster().await?.nodes.into_iter().map(health).collect())
+    }
+
     /// Describes the cluster.
     ///
     /// # Errors

@@ -55,10 +55,14 @@ function draw({ nodes, controller, this_node: thisNode }) {
 }
 
 /** @param {ClusterNode} node */
-function stateOf({ alive, report, disk_full: isFull, leaving }) {
+function stateOf({ alive, report, disk_full: isFull, leaving, sickness, copy_bytes: left, copy_ms: time }) {
   if (!report) return badge("critical", alive ? "no answer" : "down");
+  if (sickness) return badge("critical", `stepped aside: ${sickness}`);
   if (isFull) return badge("critical", "disk full");
   if (!alive) return badge("warning", "cut off");
+  if (left && !leaving) {
+    return badge("note", `${bytes(left)} to copy${time == null ? "" : `, about ${duration(time)}`}`);
+  }
   return leaving ? badge("note", "leaving") : badge("good", "up");
 }
 

@@ -170,6 +170,9 @@ pub(super) fn cluster_json(cluster: ClusterDescription) -> ClusterJson {
         leaving: found.leaving,
         disk_full: found.disk_full,
         clock_ahead_ms: found.clock_ahead_ms,
+        sickness: found.sickness.map(|it| it.to_string()),
+        copy_bytes: found.copying.bytes,
+        copy_ms: found.copying.time.and_then(|it| it.as_millis().try_into().ok()),
     };
     ClusterJson {
         cluster_id: cluster.cluster.to_string(),

@@ -28,9 +28,11 @@ pub(super) struct Check {
 }
 
 impl Ord for Check {
-    /// Nodes that are down are the first warning, because they cause most of the others.
+    /// Nodes that are down or sick are the first warning, because they cause most of the others.
     fn cmp(&self, other: &Self) -> Ordering {
-        let key = |it: &Self| (it.severity, *it != NODE_DOWN, it.name, it.problem, it.advice);
+        let key = |it: &Self| {
+            (it.severity, ![NODE_DOWN, NODE_SICK].contains(it), it.name, it.problem, it.advice)
+        };
         key(self).cmp(&key(other))
     }
 }
@@ -179,6 +181,13 @@ pub(super) const FILE_LIMIT: Check = Check {
     name: "file-limit",
     problem: "nodes are short of open files",
     advice: "raise the limit (LimitNOFILE or ulimit -n) and restart the node",
+};
+
+pub(super) const NODE_SICK: Check = Check {
+    severity: Severity::Warning,
+    name: "node-sick",
+    problem: "nodes are running, but have stepped aside",
+    advice: "repair the node's disk, or its connections to the other nodes; it then returns by itself",
 };
 
 pub(super) const DISK_SLOW: Check = Check {

@@ -50,6 +50,9 @@ pub(super) fn check(nodes: &[SurveyedNode], findings: &mut Findings) {
                 check_process(node, report, findings);
             }
         }
+        if let Some(cause) = nodes.iter().find_map(|by| seen(by, *id)?.sickness.as_ref()) {
+            findings.add_for(checks::NODE_SICK, Subject::node(*id), format!("node {id}: {cause}"));
+        }
         check_connections(node, nodes, findings);
     }
     check_clocks(nodes, findings);

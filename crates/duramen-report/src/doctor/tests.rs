@@ -85,6 +85,7 @@ fn each_problem_of_a_node_has_one_finding() {
 #[test]
 fn differences_between_nodes_are_found() {
     assert_eq!(viewed(|it| it.nodes[1].alive = false), "unreachable");
+    assert_eq!(viewed(|it| it.nodes[1].sickness = Some("its disk hangs".into())), "node-sick");
     assert_eq!(viewed(|it| it.nodes[1].clock_ahead_ms = Some(-6_000)), "clock");
     assert_eq!(viewed(|it| it.nodes.iter_mut().for_each(|it| it.clock_ahead_ms = None)), "clock");
     assert_eq!(viewed(|it| it.level = 3), "not-finalized");
