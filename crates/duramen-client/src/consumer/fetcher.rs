@@ -116,12 +116,38 @@ struct Progress {
     source: Source,
     /// The time of the first failure since the last successful response.
     failing_since: Option<Instant>,
-    /// The node's reason for the last failure, as the end of a warning.
-    reason: String,
+    /// The address of the last attempt.
+    asked: Arc<str>,
+    cause: Cause,
     redirects: u32,
     unknown_topic: u32,
     damaged: u32,
     backoff: Backoff,
+}
+
+/// The failure that the warning about a slow read names.
+#[derive(Default)]
+struct Cause {
+    address: Arc<str>,
+    /// The node's reason, as the end of the warning.
+    reason: String,
+}
+
+impl Progress {
+    fn note(&mut self, failure: &Failure) {
+        let mut reason = String::new();
+        if let Failure::Refused(error) = failure {
+            // After a failure of the leader, the other nodes are asked, and only point back to it.
+            let is_redirect = error.code() == ErrorCode::NotLeader && error.leader.is_some();
+            if !is_redirect {
+                reason = format!(": {}", error.message.escape_debug());
+            } else if self.failing_since.is_some() {
+                return;
+            }
+        }
+        self.failing_since.get_or_insert_with(Instant::now);
+        self.cause = Cause { address: Arc::clone(&self.asked), reason };
+    }
 }
 
 impl Fetcher {
@@ -141,7 +167,8 @@ impl Fetcher {
             route: Route::default(),
             source: Source::Nearest,
             failing_since: None,
-            reason: String::new(),
+            asked: Arc::default(),
+            cause: Cause::default(),
             redirects: 0,
             unknown_topic: 0,
             damaged: 0,
@@ -156,11 +183,7 @@ impl Fetcher {
                     progress.source = Source::Leader
                 }
                 Stop::Failed(failure) => {
-                    progress.failing_since.get_or_insert_with(Instant::now);
-                    progress.reason = match &failure {
-                        Failure::Refused(error) => format!(": {}", error.message.escape_debug()),
-                        _ => String::new(),
-                    };
+                    progress.note(&failure);
                     let recovered = tokio::select! {
                         recovered = self.recover(&mut progress, failure) => recovered,
                         () = self.replaced(session) => return,
@@ -202,8 +225,12 @@ impl Fetcher {
         };
         let node = self.cluster.node(&address);
         if progress.failing_since.is_some_and(|since| since.elapsed() >= limits::SLOW_CALL) {
-            node.warn_slow(&format!("read {}-{partition}{}", self.topic.name, progress.reason));
+            let Cause { address, reason } = &progress.cause;
+            self.cluster
+                .node(address)
+                .warn_slow(&format!("read {}-{partition}{reason}", self.topic.name));
         }
+        progress.asked = Arc::clone(&address);
         tracing::debug!(
             topic = %self.topic.name, %partition, %address, next = %progress.next, "fetching"
         );
