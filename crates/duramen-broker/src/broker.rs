@@ -12,6 +12,7 @@ use duramen_net::Admission;
 use duramen_net::{ClientMemory, Place, Places, Share};
 use duramen_node::{LocalNode, NodeError, Services};
 use duramen_proto::v1;
+use duramen_types::TopicId;
 
 use crate::access::gate::Gate;
 use crate::admin::Admin;
@@ -137,6 +138,12 @@ impl Broker {
     #[must_use]
     pub fn identify(&self) -> v1::IdentifyResponse {
         self.gate.lifecycle.identify()
+    }
+
+    /// Returns the name of a current or recently deleted topic for the log. It checks no permission.
+    #[must_use]
+    pub fn topic_name(&self, id: TopicId) -> Option<String> {
+        self.gate.lifecycle.topic_name(id)
     }
 
     /// Checks that the node belongs to a running cluster, has caught up, and is not stopping.

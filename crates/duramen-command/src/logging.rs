@@ -1,5 +1,7 @@
 //! Logging to stderr. Each event is one line, and its fields are escaped.
 
+mod topic_names;
+
 use std::fmt;
 use std::io::{self, IsTerminal, Write};
 
@@ -8,8 +10,12 @@ use duramen_report::escape;
 use serde::{Deserialize, Serialize};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
+use tracing_subscriber::fmt::writer::MakeWriterExt as _;
 
+use self::topic_names::NamedTopics;
+pub use self::topic_names::name_topics;
 use crate::error::CliError;
 
 /// The format of log lines.
@@ -44,12 +50,21 @@ pub fn init(options: &LogOptions, default: &str) -> Result<(), CliError> {
     let lines =
         tracing_subscriber::fmt().with_env_filter(filter).with_ansi(io::stderr().is_terminal());
     let started = match options.format.unwrap_or_default() {
-        LogFormat::Text => lines.fmt_fields(EscapedFields).with_writer(io::stderr).try_init(),
-        LogFormat::Json => {
-            lines.json().flatten_event(true).with_writer(|| EscapedJson(io::stderr())).try_init()
+        LogFormat::Text => {
+            lines.fmt_fields(EscapedFields).with_writer(named(io::stderr)).try_init()
         }
+        LogFormat::Json => lines
+            .json()
+            .flatten_event(true)
+            .with_writer(named(|| EscapedJson(io::stderr())))
+            .try_init(),
     };
     started.map_err(|error| CliError::Failed(format!("could not start logging: {error}")))
+}
+
+/// Names topics, except in the audit log, which must repeat a client's words exactly.
+fn named<W: Write + 'static>(open: fn() -> W) -> impl for<'a> MakeWriter<'a> {
+    open.with_filter(|event| event.target() == "audit").or_else(move || NamedTopics(open()))
 }
 
 /// Formats the message and the fields of a text line.

@@ -14,7 +14,7 @@ use duramen_net::{Admission, Places, ServerOptions};
 use duramen_proto::internal::peer_service_server::PeerServiceServer;
 use duramen_proto::v1;
 use duramen_raft::{FailStop, GroupId, GroupSpec, NodeIdentity, RaftHost, release_spare};
-use duramen_types::{ClusterId, NodeId, ReplicaId};
+use duramen_types::{ClusterId, NodeId, ReplicaId, TopicId};
 use tokio::sync::watch;
 use tonic::service::Routes;
 
@@ -119,6 +119,12 @@ impl Lifecycle {
             version: self.options.version.clone(),
             level: self.options.level.get(),
         }
+    }
+
+    /// Returns the name of a current or recently deleted topic.
+    #[must_use]
+    pub fn topic_name(&self, id: TopicId) -> Option<String> {
+        self.opened()?.metadata().topic_name(id)
     }
 
     fn opened(&self) -> Option<&Arc<LocalNode>> {

@@ -3,6 +3,7 @@
 
 pub(crate) mod error;
 mod leader_channel;
+mod topic_names;
 mod watchers;
 
 pub use self::error::MetadataError;
@@ -28,6 +29,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::leader_channel::LeaderChannel;
+use self::topic_names::TopicNames;
 use self::watchers::Watchers;
 use crate::identity::Founder;
 use crate::limits;
@@ -40,6 +42,7 @@ pub struct MetadataCopy {
     watchers: Watchers,
     /// Set while this node receives no metadata, although others may.
     pub(crate) stalled: watch::Sender<bool>,
+    topic_names: TopicNames,
     /// Set to the feature level of the state.
     level: ClusterLevel,
     /// The newest feature level that this node supports.
@@ -74,6 +77,7 @@ impl MetadataCopy {
             applied,
             watchers: Watchers::default(),
             stalled: watch::Sender::default(),
+            topic_names: TopicNames::default(),
             level,
             supported,
             access,
@@ -103,6 +107,11 @@ impl MetadataCopy {
     /// The state. The guard must not be held across an await.
     pub fn state(&self) -> RwLockReadGuard<'_, State> {
         self.state.read().unwrap_or_else(poisoned)
+    }
+
+    /// Returns the name of a current or recently deleted topic, without locking the state.
+    pub(crate) fn topic_name(&self, id: TopicId) -> Option<String> {
+        self.topic_names.get(id)
     }
 
     /// Returns the index of the last applied entry.
@@ -200,7 +209,11 @@ impl StateMachine for Machine {
                         Some(topics) => self.copy.watchers.notify(&command, &topics),
                         None => self.copy.watchers.notify_all(),
                     }
-                    (state.apply(index, &command), state.level())
+                    let outcome = state.apply(index, &command);
+                    if let Command::CreateTopic(topic) = &command {
+                        self.copy.topic_names.add(&state, topic.id);
+                    }
+                    (outcome, state.level())
                 };
                 if let Err(error) = self.copy.note_level(level) {
                     self.fail_stop.fail(error.to_string());
@@ -229,6 +242,9 @@ impl StateMachine for Machine {
         let noted = self.copy.note_level(state.level());
         noted.map_err(|source| RestoreError { source: source.into() })?;
         let applied = state.applied();
+        for topic in state.topics() {
+            self.copy.topic_names.add(&state, topic.id);
+        }
         *self.copy.state.write().unwrap_or_else(poisoned) = state;
         self.copy.watchers.notify_all();
         // After a restart, no entry may follow the snapshot for a long time.

@@ -12,7 +12,7 @@ use duramen_group::classic::{
     Answer, ClassicError, ClassicPhase, Effect, Generation, Rebalance, Timing,
 };
 use duramen_group::{Action, Change, GroupName, MemberId, Phase, State};
-use duramen_types::{FeatureLevel, Term};
+use duramen_types::{ErrorKind, FeatureLevel, Term};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::sync::oneshot;
@@ -284,7 +284,8 @@ pub(super) async fn run(shard: &Shard, term: Term) {
         tokio::select! {
             biased;
             Some((group, store, outcome)) = pending.next() => {
-                if let Err(error) = &outcome {
+                // After a change of the coordinator, the members join again.
+                if let Err(error) = &outcome && error.kind() != ErrorKind::Retry {
                     tracing::warn!(%group, %error, "could not replicate a generation of a group");
                 }
                 let is_stored = outcome.is_ok();

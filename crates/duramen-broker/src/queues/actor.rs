@@ -166,7 +166,9 @@ impl Actor {
             biased;
             () = term_ended(&group, self.term) => {}
             Err(error) = self.serve() => if error.kind() != ErrorKind::Retry {
-                tracing::error!(partition = %id, %error, "the queues of a partition restart");
+                if !self.view.local.metadata().state().is_deleted(id.topic) {
+                    tracing::error!(partition = %id, %error, "the queues of a partition restart");
+                }
                 sleep(limits::QUEUES_INTERVAL).await;
             }
         }

@@ -76,7 +76,8 @@ pub(super) async fn run(queues: &Queues, local: &Arc<ServingNode>) {
             biased;
             Some((id, trimmed)) = trims.next(), if !trims.is_empty() => {
                 under_way.remove(&id);
-                if let Err(error) = trimmed {
+                // A trim also ends when its topic is deleted, or another replica takes the lead.
+                if let Err(error) = trimmed && local.replicas.leads(id) {
                     failures.note(Some(id), &error);
                 }
             }

@@ -50,6 +50,7 @@ pub(super) async fn run(
             under_way.remove(&id);
             match outcome {
                 Ok(has_advanced) => candidates.extend(has_advanced.then_some(id)),
+                Err(_) if !local.replicas.leads(id) => {}
                 Err(_)
                     if warned_at
                         .is_some_and(|at| at.elapsed() < limits::RETENTION_WARN_INTERVAL) => {}

@@ -2,8 +2,11 @@
 //! and the removal of nodes. The leader of the metadata group does this; the leaders of the
 //! partitions then carry out each replacement (`replace`).
 
-use duramen_metadata::{Command, Outcome, Reachability, Reports, is_resizing, plan_replication};
+use duramen_metadata::{
+    Command, Outcome, Reachability, ReplacementStep, Reports, is_resizing, plan_replication,
+};
 use duramen_raft::GroupId;
+use duramen_types::TopicPartition;
 use tokio::time::Instant;
 
 use super::reports;
@@ -33,8 +36,26 @@ pub(crate) async fn run(local: &LocalNode) {
             if !propose(local, &command).await {
                 break;
             }
-            tracing::info!(?command, "applied a planned change");
+            log_change(&command);
         }
+    }
+}
+
+/// A partition's leader logs each replacement when it is complete, so its start has no line.
+fn log_change(command: &Command) {
+    match command {
+        Command::AlterTopic(change) => {
+            let replicas = change.replication_factor;
+            tracing::info!(topic = change.name, replicas, "an internal topic gets more replicas");
+        }
+        Command::RemoveNode(remove) => {
+            tracing::info!(node = %remove.node, "the node was removed from the cluster");
+        }
+        Command::AdvanceReplacement(advance) if advance.step == ReplacementStep::Cancel => {
+            let partition = TopicPartition { topic: advance.topic, partition: advance.partition };
+            tracing::info!(%partition, "cancelled a change of the replicas");
+        }
+        _ => tracing::debug!(?command, "applied a planned change"),
     }
 }
 

@@ -35,7 +35,11 @@ pub(crate) async fn run(local: &LocalNode) {
         let view = look(local, &group);
         if let Some(voters) = target(&view).or_else(|| spread(&view)) {
             match group.exchange_voters(&voters).await {
-                Ok(()) => tracing::info!(?voters, "the voters of the metadata group changed"),
+                Ok(()) => {
+                    let nodes: BTreeSet<_> =
+                        voters.iter().filter_map(|id| Some(group.node_of(*id)?.get())).collect();
+                    tracing::info!(?nodes, "the voters of the metadata group changed");
+                }
                 Err(error) => tracing::warn!(%error, "could not change the metadata voters"),
             }
         } else if let Some(retired) = view.members.learners.intersection(&view.retired).next() {

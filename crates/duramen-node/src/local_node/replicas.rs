@@ -101,13 +101,18 @@ impl LocalReplicas {
         problems.range(replicas).next().map(|(_, reason)| reason.clone())
     }
 
+    /// Whether this node leads the partition.
+    pub fn leads(&self, id: TopicPartition) -> bool {
+        self.get(id).is_some_and(|it| it.group.serving_term().is_some())
+    }
+
     /// Clears the problems of replicas that have been replaced, or whose topic was deleted.
     pub(crate) fn forget_replaced(&self, state: &State) {
         let mut problems = self.problems.write().unwrap_or_else(poisoned);
         problems.retain(|(id, replica), _| {
             let is_member = state.partition(*id).is_some_and(|p| p.member(*replica).is_some());
             if !is_member {
-                tracing::info!(partition = %id, %replica, "a damaged replica has been replaced");
+                tracing::debug!(partition = %id, %replica, "a damaged replica has been replaced");
             }
             is_member
         });

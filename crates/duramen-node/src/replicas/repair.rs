@@ -84,7 +84,7 @@ async fn replace(local: &LocalNode, mut due: Losses) -> bool {
                 );
             }
             Ok((_, outcome)) => {
-                tracing::info!(partition = %id, ?command, ?outcome, "no replacement was started");
+                tracing::debug!(partition = %id, ?command, ?outcome, "no replacement was started");
                 settled = false;
             }
             Err(error) => {
@@ -124,6 +124,7 @@ async fn sweep(local: &LocalNode) -> bool {
             continue;
         }
         match local.host.remove_replica(GroupId::Partition(id), replica).await {
+            Ok(()) if local.metadata().state().is_deleted(id.topic) => {}
             Ok(()) => tracing::info!(partition = %id, %replica, "a replaced replica was removed"),
             Err(error) => {
                 tracing::warn!(partition = %id, %replica, %error, "could not remove a replica yet");

@@ -233,7 +233,7 @@ async fn take(local: &LocalNode, due: Due) {
         }
     };
     match tokio::time::timeout(limits::REPLACE_STEP, done).await {
-        Ok(Ok(())) => tracing::info!(partition = %id, ?step, "a replacement made progress"),
+        Ok(Ok(())) => tracing::debug!(partition = %id, ?step, "a replacement made progress"),
         Ok(Err(reason)) => {
             tracing::debug!(partition = %id, ?step, reason, "a replacement has to wait");
         }
@@ -255,11 +255,19 @@ async fn advance(local: &LocalNode, due: &Due, step: ReplacementStep) -> Result<
         Ok((index, _)) => {
             if step == ReplacementStep::Finish {
                 crate::metrics::replaced();
+                log_finished(due, now);
             }
             text(local.metadata().wait_for(index).await)
         }
         Err(error) => Err(error.to_string()),
     }
+}
+
+fn log_finished(due: &Due, replacement: &Replacement) {
+    let old = due.partition.replicas.iter().filter(|it| replacement.old.contains(&it.id));
+    let from_nodes: Vec<_> = old.map(|it| it.node.get()).collect();
+    let to_nodes: Vec<_> = replacement.new.iter().map(|it| it.node.get()).collect();
+    tracing::info!(partition = %due.id, ?from_nodes, ?to_nodes, "changed the replicas");
 }
 
 /// Transfers leadership to the remaining voter with the smallest lag.

@@ -9,6 +9,7 @@ use duramen_broker::{Broker, GroupOptions, NodeOptions, SecurityOptions, StartOp
 use duramen_command::context::Context;
 use duramen_command::error::{CliError, full_text};
 use duramen_command::limits::STOP_TIMEOUT;
+use duramen_command::logging;
 use duramen_command::signals::Signals;
 use duramen_env::{BufferedDisk, Env, Listener, RealNet, TaskHandle};
 use duramen_grpc::GrpcOptions;
@@ -112,6 +113,7 @@ pub(super) async fn run(
         () = signals.next() => return Ok(()),
     };
     opened.get_or_init(|| Arc::clone(&broker));
+    logging::name_topics(move |id| opened.get()?.topic_name(id));
     let notifying = env.tasks.critical("notify-ready", notify::until_ready(Arc::clone(&broker)));
     let securing = security.start(&config, &context.env, &broker);
     let options = GrpcOptions { external, faults: faults.as_ref().map(Faults::of_calls) };
