@@ -37,6 +37,7 @@ variable DURAMEN names the program to test; without it, an optimized one is buil
               and Maven
   rdkafka     the tests of the crate rdkafka; needs a C++ compiler
   librdkafka  the tests of librdkafka; needs a C++ compiler
+  sick        slow, hung and returning nodes; runs only if named; needs cc, unshare, ip and tc
   record      records the answers of a real Kafka, with which the suite python compares Duramen's;
               runs only if named; needs Maven
   screenshots takes the pictures in docs/console; runs only if named; needs Chromium
@@ -59,7 +60,7 @@ pub(crate) fn run(root: &Path, arguments: &[String]) -> bool {
     for (name, (mut install, mut test)) in suites {
         say(&format!("==> {name}"));
         test.args(arguments.iter().skip(1)).env("DURAMEN", &program);
-        if name == "python" {
+        if matches!(name, "python" | "sick") {
             let mut extension = cargo_command(root);
             extension.args(["build", "--locked", "--quiet", "--package", "duramen-python"]);
             install.push(extension);
@@ -108,14 +109,19 @@ fn suite(root: &Path, name: &str) -> Option<(Vec<Command>, Command)> {
             python::environment(root, "python", "tests/compat/requirements.txt");
         (install, command("", &python, arguments))
     };
+    let extension = target_dir(root).join(format!("debug/libduramen_python{DLL_SUFFIX}"));
     Some(match name {
         "python" => {
             let (install, mut test) = python(
                 "-m pytest -q -rsfE --ignore=tools --ignore=deploy --ignore=frameworks --ignore=changelog",
             );
-            let extension = target_dir(root).join(format!("debug/libduramen_python{DLL_SUFFIX}"));
             test.args(["--ignore=python-sdk", "--ignore=stubs"])
                 .env("DURAMEN_EXTENSION", extension);
+            (install, test)
+        }
+        "sick" => {
+            let (install, mut test) = python("-m sick.run");
+            test.env("DURAMEN_EXTENSION", extension);
             (install, test)
         }
         "python-sdk" => python("-m pytest -q -s --confcutdir=. python-sdk"),
