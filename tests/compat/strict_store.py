@@ -31,6 +31,8 @@ class StrictStore(SimpleStore):
         self.lock = threading.Lock()
         self.requests: list[Request] = []
         self.needs_checksums = False
+        # The error for an upload that has a checksum or unsigned content.
+        self.checksum_error: tuple[int, str] | None = None
         self.refuse: Callable[[Request], tuple[int, str] | None] = lambda _: None
 
     def keys(self, pattern: str) -> list[str]:
@@ -66,7 +68,10 @@ class Handler(BaseHTTPRequestHandler):
     do_PUT = do_GET = do_HEAD = do_DELETE = do_POST = serve
 
     def put(self, key: str, body: bytes) -> None:
-        if self.server.needs_checksums and not any(name.startswith("x-amz-checksum-") for name in self.headers):
+        has_checksum = any(name.startswith("x-amz-checksum-") for name in self.headers)
+        if self.server.checksum_error and (has_checksum or self.headers["x-amz-content-sha256"] == "UNSIGNED-PAYLOAD"):
+            self.fail(*self.server.checksum_error)
+        elif self.server.needs_checksums and not has_checksum:
             self.fail(400, "InvalidRequest")
         elif self.headers["If-None-Match"] and key in self.server.objects:
             self.fail(412, "PreconditionFailed")

@@ -134,6 +134,18 @@ def test_catalogs_have_the_checksums_and_the_prefix_of_uploads(node, store):
     assert json.loads(node("verify s3://backups/café~1 --json"))["sound"]
 
 
+@pytest.mark.parametrize("error", [(501, "NotImplemented"), (403, "AccessDenied")])
+def test_store_that_rejects_checksums_gets_signed_content(node, store, error):
+    store.checksum_error = error
+    node.start_on("tier")
+    node(f"topic create history {TIERED}")
+    node("produce history", "one\n")
+    node("backup s3://backups/copy")
+    wait_for(lambda: store.keys(OBJECT) and store.keys("/catalog/manifests/"))
+    puts = Counter(it.key for it in store.requests if it.operation == "put")
+    assert {puts[key] for key in store.keys(f"^copy/|{OBJECT}")} == {1}
+
+
 def test_backups_below_an_escaped_prefix_are_continued(plain, store):
     plain("backup s3://backups/a-b")
     store.objects = {key.replace("a-b", "a%7Eb", 1): content for key, content in store.objects.items()}

@@ -51,8 +51,7 @@ that partition before the transaction instead. The committed records behind the 
 then missing, and the programs that wrote them do not write them again after a restore.
 
 S3 uses AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION, or the machine's role. Other
-providers need AWS_ENDPOINT_URL, and AWS_ALLOW_HTTP=true if they have no TLS. If one rejects the
-checksums of uploads, set AWS_CHECKSUM_ALGORITHM to sha256 or none.";
+providers need AWS_ENDPOINT_URL, and AWS_ALLOW_HTTP=true if they have no TLS.";
 
 const RESTORE_EXAMPLES: &str = "\
 Examples:

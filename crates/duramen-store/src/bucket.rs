@@ -5,11 +5,11 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use duramen_command::error::full_text;
-use duramen_env::Boxed;
 use duramen_env::store::{Page, Sink, Store, StoreError};
+use duramen_env::{Boxed, Tasks};
 use futures::future::try_join_all;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::aws::AmazonS3;
 use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
 use object_store::path::Path;
 use object_store::{GetOptions, ObjectStore as _, ObjectStoreExt as _, PutMode, PutPayload};
@@ -17,11 +17,13 @@ use object_store::{GetOptions, ObjectStore as _, ObjectStoreExt as _, PutMode, P
 use crate::error::classify;
 use crate::location::key_prefix;
 use crate::request::{Patience, check_name};
+use crate::upload::Uploader;
 use crate::{limits, s3};
 
 pub(crate) struct Bucket {
     client: AmazonS3,
     batch_client: AmazonS3,
+    uploader: Uploader,
     patience: Patience,
     /// Empty, or ends with a slash.
     prefix: String,
@@ -36,24 +38,25 @@ impl fmt::Debug for Bucket {
 
 impl Bucket {
     pub(crate) fn open(
-        settings: AmazonS3Builder,
+        settings: s3::Settings,
         bucket: &str,
         prefix: &str,
         patience: Patience,
+        tasks: &Tasks,
     ) -> Result<Self, StoreError> {
         let mut prefix = key_prefix(prefix);
         if !prefix.is_empty() {
             prefix.push('/');
         }
-        let clients =
-            s3::connect(settings.with_bucket_name(bucket), patience).map_err(|error| {
-                let mut text = full_text(&error);
-                if text.contains("CA certificates") {
-                    text.push_str("; install them, or set SSL_CERT_FILE");
-                }
-                StoreError::Other(text)
-            })?;
-        Ok(Self { client: clients.single, batch_client: clients.batch, patience, prefix })
+        let clients = s3::connect(settings, bucket, patience).map_err(|error| {
+            let mut text = full_text(&error);
+            if text.contains("CA certificates") {
+                text.push_str("; install them, or set SSL_CERT_FILE");
+            }
+            StoreError::Other(text)
+        })?;
+        let uploader = Uploader::new(clients.single.clone(), clients.fallback, tasks.clone());
+        Ok(Self { client: clients.single, batch_client: clients.batch, uploader, patience, prefix })
     }
 
     fn delete_batch<'a>(&'a self, names: &'a [String]) -> Boxed<'a, Result<(), StoreError>> {
@@ -78,15 +81,14 @@ impl Store for Bucket {
         let payload: PutPayload = parts.into_iter().collect();
         self.patience.limit(payload.content_length() as u64, async move {
             let key = self.key(name)?;
-            self.client.put(&key, payload).await.map(drop).map_err(classify)
+            self.uploader.put(&key, &payload, PutMode::Overwrite).await
         })
     }
 
     fn create<'a>(&'a self, name: &'a str, content: Bytes) -> Boxed<'a, Result<(), StoreError>> {
         self.patience.limit(content.len() as u64, async move {
             let key = self.key(name)?;
-            let created = self.client.put_opts(&key, content.into(), PutMode::Create.into()).await;
-            created.map(drop).map_err(classify)
+            self.uploader.put(&key, &content.into(), PutMode::Create).await
         })
     }
 
@@ -211,13 +213,18 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap());
         // Fixed keys switch the search for the machine's role off.
-        let settings = s3::settings(std::iter::empty())
+        let mut settings = s3::settings(std::iter::empty());
+        settings.builder = settings
+            .builder
             .with_access_key_id("dummy")
             .with_secret_access_key("dummy")
             .with_metadata_endpoint(endpoint.as_str())
             .with_endpoint(endpoint)
             .with_allow_http(true);
-        (Bucket::open(settings, "bucket", "tier/", Patience::Brief).unwrap(), listener)
+        (
+            Bucket::open(settings, "bucket", "tier/", Patience::Brief, &Tasks::real()).unwrap(),
+            listener,
+        )
     }
 
     /// Responds to one request, and returns its text.

@@ -8,10 +8,18 @@ use object_store::client::HttpError;
 
 use crate::limits;
 
+/// Precedes the response in an error's text. The library does not export the type that has the status.
+const STATUS: &str = "status code: ";
+
+/// Whether the store may have refused the form of a request. The transport turns 501 into 400.
+pub(crate) fn is_rejection(error: &Error) -> bool {
+    let text = full_text(error);
+    text.split_once(STATUS).is_some_and(|(_, it)| it.starts_with("400") || it.starts_with("403"))
+}
+
 pub(crate) fn classify(error: Error) -> StoreError {
     let text = full_text(&error);
-    // The library does not export the type that has the status.
-    let Some((_, response)) = text.split_once("status code: ") else {
+    let Some((_, response)) = text.split_once(STATUS) else {
         if text.contains("timed out") || text.contains("deadline has elapsed") {
             return StoreError::TimedOut;
         }

@@ -9,6 +9,7 @@ mod metrics;
 mod request;
 mod s3;
 mod transport;
+mod upload;
 
 use std::sync::Arc;
 
@@ -43,7 +44,7 @@ fn open_with(
     match location {
         Location::S3 { bucket, prefix } => {
             let settings = s3::settings(std::env::vars_os());
-            Ok(Arc::new(bucket::Bucket::open(settings, bucket, prefix, patience)?))
+            Ok(Arc::new(bucket::Bucket::open(settings, bucket, prefix, patience, tasks)?))
         }
         Location::Dir(root) => Ok(Arc::new(dir::Dir::new(root.clone(), tasks.clone(), patience))),
     }
