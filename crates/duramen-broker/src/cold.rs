@@ -4,6 +4,7 @@
 //! the load continues, and a later read finds the result.
 
 mod cache;
+mod deadlines;
 mod error;
 mod failures;
 pub(crate) mod requests;
@@ -21,6 +22,7 @@ use duramen_types::{Offset, Term};
 use futures::FutureExt as _;
 
 use self::cache::Cache;
+pub(crate) use self::deadlines::WithDeadlines;
 pub use self::error::TierError;
 use self::failures::FailedRead;
 use self::requests::Part;
@@ -71,7 +73,10 @@ impl Loaded {
 
 impl Cold {
     pub(crate) fn new(tasks: &Tasks, options: Option<&TierOptions>) -> Self {
-        Self(options.map(|it| Cache::new(tasks.clone(), Arc::clone(&it.store), it.cache_bytes)))
+        Self(options.map(|it| {
+            let store = Arc::new(WithDeadlines(Arc::clone(&it.store)));
+            Cache::new(tasks.clone(), store, it.cache_bytes)
+        }))
     }
 
     /// Returns the last failed read, if it is recent and has not succeeded since.

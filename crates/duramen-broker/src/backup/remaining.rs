@@ -13,7 +13,7 @@ use duramen_raft::tier::{Item, List, Name};
 use duramen_types::Offset;
 
 use crate::cold::TierError;
-use crate::cold::requests::{Part, in_time, keys, read};
+use crate::cold::requests::{Part, keys, named, read};
 
 /// The result of [`remaining_tier`].
 #[derive(Debug)]
@@ -58,7 +58,7 @@ pub async fn remaining_tier(
 async fn read_index(store: &dyn Store, item: &Item) -> Result<Part, TierError> {
     let result = read(store, item, None).await;
     if let Err(TierError::Store { key, error: StoreError::Other(_) }) = &result
-        && in_time(key, 0, store.size(key)).await? < item.index_range().end
+        && named(key, store.size(key)).await? < item.index_range().end
     {
         return Err(TierError::damaged(item));
     }

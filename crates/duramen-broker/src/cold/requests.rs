@@ -1,8 +1,7 @@
-//! Single requests to the store, each with a deadline.
+//! Single requests to the store. Their errors name the object.
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_env::Boxed;
@@ -10,7 +9,6 @@ use duramen_env::store::{Store, StoreError};
 use duramen_raft::tier::{Block, Entry, Footer, Item, List, decode_page};
 
 use super::TierError;
-use crate::limits;
 
 /// The verified result of a read.
 #[derive(Clone, Debug)]
@@ -20,15 +18,12 @@ pub(crate) enum Part {
     Block(Arc<[Entry]>),
 }
 
-/// Runs a request that transfers this many bytes.
-pub(crate) async fn in_time<T>(
+/// Adds the key to the error of a request.
+pub(crate) async fn named<T>(
     key: &str,
-    bytes: u64,
     request: Boxed<'_, Result<T, StoreError>>,
 ) -> Result<T, TierError> {
-    let time = limits::TIER_REQUEST_TIMEOUT + Duration::from_secs(bytes >> 18);
-    let result = tokio::time::timeout(time, request).await.unwrap_or(Err(StoreError::TimedOut));
-    result.map_err(|error| TierError::Store { key: key.to_owned(), error })
+    request.await.map_err(|error| TierError::Store { key: key.to_owned(), error })
 }
 
 pub(super) fn range_of(item: &Item, block: Option<Block>) -> Range<u64> {
@@ -42,7 +37,7 @@ pub(crate) async fn read(
     block: Option<Block>,
 ) -> Result<Part, TierError> {
     let (key, range) = (item.key(), range_of(item, block));
-    let bytes = in_time(&key, range.end - range.start, store.get(&key, range)).await?;
+    let bytes = named(&key, store.get(&key, range)).await?;
     decode(item, block, &bytes)
 }
 
@@ -81,7 +76,7 @@ pub(super) async fn read_blocks(
             }
         }
     };
-    in_time(&key, range.end.saturating_sub(range.start), store.stream(&key, range, &mut sink)).await
+    named(&key, store.stream(&key, range, &mut sink)).await
 }
 
 pub(crate) async fn write(
@@ -89,8 +84,7 @@ pub(crate) async fn write(
     key: &str,
     parts: Vec<Bytes>,
 ) -> Result<(), TierError> {
-    let bytes = parts.iter().map(Bytes::len).sum::<usize>() as u64;
-    in_time(key, bytes, store.put(key, parts)).await
+    named(key, store.put(key, parts)).await
 }
 
 /// Returns the keys with a prefix that pass a test.
@@ -111,7 +105,7 @@ pub(crate) async fn keys_until(
 ) -> Result<Vec<String>, TierError> {
     let (mut keys, mut token) = (Vec::new(), None::<String>);
     loop {
-        let page = in_time(prefix, 0, store.list(prefix, token.as_deref())).await?;
+        let page = named(prefix, store.list(prefix, token.as_deref())).await?;
         // A few stores list in no order.
         let is_done =
             page.objects.is_sorted() && page.objects.last().is_some_and(|(key, _)| is_too_far(key));

@@ -6,7 +6,7 @@ use duramen_raft::tier::{Item, List};
 use futures::future::try_join_all;
 
 use super::TierError;
-use super::requests::{Part, in_time, read, walk};
+use super::requests::{Part, named, read, walk};
 
 /// Blocks that are read at the same time.
 const BLOCKS_IN_PARALLEL: usize = 16;
@@ -60,6 +60,6 @@ async fn verify_trailer(store: &dyn Store, object: &Item) -> Result<(), TierErro
     let expected = object.trailer();
     let (key, start) = (object.key(), object.index_range().end);
     let range = start..start.saturating_add(expected.len() as u64);
-    let found = in_time(&key, 0, store.get(&key, range)).await?;
+    let found = named(&key, store.get(&key, range)).await?;
     if found == expected { Ok(()) } else { Err(TierError::damaged(object)) }
 }

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::health::Health;
 use crate::access::serving_node::ServingNode;
-use crate::cold::{Cold, TierError, requests};
+use crate::cold::{Cold, TierError, WithDeadlines, requests};
 use crate::limits;
 use crate::options::TierOptions;
 
@@ -27,6 +27,7 @@ pub(super) struct Bucket {
     pub(super) options: TierOptions,
     pub(super) cold: Cold,
     pub(super) health: Arc<Health>,
+    store: WithDeadlines,
     memory: Semaphore,
     /// When the rate allows the next upload.
     next_upload: Mutex<Option<Instant>>,
@@ -49,6 +50,7 @@ impl Bucket {
     pub(super) fn new(options: TierOptions, cold: Cold, health: Arc<Health>) -> Self {
         let shares = usize::try_from(limits::TIER_OBJECTS_IN_FLIGHT * SHARES).unwrap_or(1);
         Self {
+            store: WithDeadlines(Arc::clone(&options.store)),
             options,
             cold,
             health,
@@ -60,7 +62,7 @@ impl Bucket {
     }
 
     pub(super) fn store(&self) -> &dyn Store {
-        &*self.options.store
+        &self.store
     }
 
     /// How long an object stays after it has left its list. Recent catalogs may still name it.
@@ -106,7 +108,7 @@ impl Bucket {
 
     /// Reads a byte, because a store may show the size of an object that it cannot decrypt.
     pub(super) async fn require_object(&self, key: &str) -> Result<(), TierError> {
-        match requests::in_time(key, 0, self.store().get(key, 0..1)).await {
+        match requests::named(key, self.store().get(key, 0..1)).await {
             Err(TierError::Store { key, error: StoreError::Missing }) => {
                 Err(TierError::HistoryMissing { key })
             }
@@ -119,7 +121,7 @@ impl Bucket {
     /// leaves an empty directory that accepts writes.
     async fn check_shared(&self, local: &ServingNode) -> Result<(), TierError> {
         if let Some(key) = self.seen_marker.get() {
-            return match requests::in_time(key, 0, self.store().size(key)).await {
+            return match requests::named(key, self.store().size(key)).await {
                 Err(TierError::Store { key, error: StoreError::Missing }) => {
                     Err(TierError::MarkerLost { key })
                 }
@@ -171,12 +173,12 @@ impl Bucket {
 
     pub(super) async fn delete(&self, keys: &[String]) -> Result<(), TierError> {
         for keys in keys.chunks(DELETION_OBJECTS) {
-            requests::in_time(&keys[0], 0, self.store().delete_all(keys)).await?;
+            requests::named(&keys[0], self.store().delete_all(keys)).await?;
         }
         Ok(())
     }
 
     pub(super) async fn delete_one(&self, key: &str) -> Result<(), TierError> {
-        requests::in_time(key, 0, self.store().delete(key)).await
+        requests::named(key, self.store().delete(key)).await
     }
 }
