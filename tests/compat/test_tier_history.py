@@ -93,6 +93,17 @@ def test_restore_starts_at_the_first_object_that_exists(tmp_path, lost, start, u
         assert node(f"consume events {position} --count {end - first}") == numbers(first, end)
 
 
+def test_uploads_continue_after_the_old_cluster_has_deleted_all_adopted_objects(tmp_path):
+    with node_with(tmp_path, make_tier(2), "--tier-interval 300ms") as (node, store):
+        node(f"restore {SOURCE}")
+        wait_for(lambda: any("/nodes/" in it for it in list(store.objects)))
+        node.servers.stop([1])
+        store.objects = {name: it for name, it in store.objects.items() if str(CLUSTER) not in name}
+        node.servers.start([1], mode="off")
+        node("produce events", ["2"])
+        wait_for(lambda: any(f"/0-{2:020}-" in it for it in list(store.objects)))
+
+
 def test_catalog_writes_one_file_for_a_changed_partition_and_none_for_others(tmp_path):
     with node_with(tmp_path, {}, "--tier-interval 1s") as (node, store):
         node.create("busy", "idle")

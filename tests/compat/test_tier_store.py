@@ -211,20 +211,35 @@ def test_failing_catalogs_are_reported(node, store):
     wait_for(node.has_findings)
 
 
-def test_lost_object_stops_only_its_partition_and_denied_writes_fail_the_check(node, store):
+def test_uploads_continue_after_a_loss_but_not_into_an_outdated_copy(tmp_path, store):
+    with Nodes(tmp_path, 2, store) as nodes:
+        nodes.start_on("tier")
+        nodes.write_cold(["lost"], "--replicas 1")
+        [leader] = json.loads(nodes("topic describe history --json"))["partitions"][0]["replicas"]
+        [lost] = store.keys(OBJECT)
+        nodes.stop([leader])
+        with store.lock:
+            store.objects |= {key.replace("tier", "copy", 1): it for key, it in store.objects.items() if key != lost}
+        nodes.start_on("copy", [leader])
+        nodes("produce history", "new\n")
+        wait_for(lambda: "lacks the uploaded object" in (nodes.tier().get("last_error") or ""))
+        assert store.keys(OBJECT) == [lost]
+
+        nodes.stop([leader])
+        with store.lock:
+            del store.objects[lost]
+        nodes.start_on("tier", [leader])
+        wait_for(lambda: nodes.tier().get("tier_end_offset") == 2)
+        assert "has lost an object" in nodes.read(f"{leader}.log")
+        assert os.path.basename(lost) in nodes("doctor", codes=[1])
+
+
+def test_denied_writes_fail_the_check(node, store):
     node.start_on("tier")
-    node.write_cold(["old"])
-    node("produce history", "lost\n")
-    wait_for(lambda: node.tier().get("tier_end_offset") == 2)
-    node.stop([1])
-    del store.objects[store.keys(OBJECT)[-1]]
-    node.start_on("tier")
-    node(f"topic create fresh {TIERED}")
-    for topic in ["history", "fresh"]:
-        node(f"produce {topic}", "new\n")
-    wait_for(lambda: node.tier("fresh").get("tier_end_offset") == 1)
-    assert "lacks the uploaded object" in wait_for(lambda: node.tier().get("last_error"))
+    node(f"topic create history {TIERED}")
+    wait_for(lambda: store.keys("/catalog/manifests/"))
     store.refuse = lambda it: (403, "AccessDenied") if it.operation == "put" else None
+    node("produce history", "one\n")
     wait_for(lambda: node.metric("tier_store_failing") == 1)
 
 

@@ -7,6 +7,7 @@ mod deleted_topics;
 mod expiry;
 mod health;
 mod job;
+mod lost;
 mod monitor;
 mod report;
 mod schedule;
@@ -30,7 +31,7 @@ use crate::access::gate::Gate;
 use crate::access::serving_node::ServingNode;
 use crate::cold::{Cold, TierError};
 use crate::error::BrokerError;
-use crate::forward::format::StoreState;
+use crate::forward::format::{Presence, StoreState};
 use crate::options::TierOptions;
 use crate::queues::Queues;
 
@@ -82,6 +83,12 @@ impl Tier {
 
     pub(crate) fn store_state(&self) -> StoreState {
         self.health.state()
+    }
+
+    /// Looks for an object that another node misses.
+    pub(crate) async fn presence(&self, local: &ServingNode, key: &str) -> Presence {
+        let Some(bucket) = &self.bucket else { return Presence::Unknown };
+        bucket.presence(local, key).await.unwrap_or(Presence::Unknown)
     }
 
     /// Returns `false` if the other node would hand the leadership over again.

@@ -42,6 +42,7 @@ impl Dispatch {
                 Ok(Answer::Consumers(features.housekeeping.own_consumers(&queues)))
             }
             PeerCall::Store => Ok(Answer::Store(features.tier.store_state())),
+            PeerCall::Object(key) => Ok(Answer::Object(features.tier.presence(local, &key).await)),
             PeerCall::Grpc(origin, question) => {
                 features.housekeeping.answer_grpc(Caller::from(*origin), question).await
             }

@@ -45,6 +45,8 @@ pub(crate) enum PeerCall {
     Grpc(Box<Origin>, Bytes),
     /// Asks what the called node knows about its object store. Needs feature level 14.
     Store,
+    /// Asks whether the called node's store has an object. Needs feature level 14.
+    Object(String),
 }
 
 /// A call for a queue in memory. The calling node has authorized it.
@@ -114,6 +116,17 @@ pub(crate) enum Answer {
     Relayed(Bytes),
     Consumers(Vec<Consumers>),
     Store(StoreState),
+    Object(Presence),
+}
+
+/// Whether a node's store has an uploaded object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Presence {
+    Found,
+    /// It is missing, although markers show that the cluster has used this store.
+    Lost,
+    /// The store lacks these markers too, or has not answered.
+    Unknown,
 }
 
 /// What a node knows about its object store.
@@ -353,6 +366,9 @@ mod tests {
         check::<Answer>(&[13, 0, 0, 0], "Pending");
         check::<Answer>(&[13, 1, 2, 0, 1, 4, 1, b'k', 0, 1], "Passed(2s)");
         check::<Answer>(&[13, 2, 0, 1], "Failed");
+        check::<PeerCall>(&[11, 1, b'k'], "Object");
+        check::<Answer>(&[14, 0], "Found");
+        check::<Answer>(&[14, 1], "Lost");
         check::<Failure>(&[16, 1, b'x'], "Tier");
         assert_eq!(encode(&Failure::Tier("x".into()).at_level(FeatureLevel::THIRTEEN))[..], [0, 0]);
     }

@@ -103,6 +103,7 @@ pub(crate) async fn send(
         | PeerCall::AwaitApplied(_)
         | PeerCall::Relay(..)
         | PeerCall::Store
+        | PeerCall::Object(_)
         | PeerCall::CleanOffset(..) => Duration::ZERO,
     };
     match forward(local, node, format::encode(&call), wait).await {

@@ -42,7 +42,7 @@ pub(super) fn topics_prefix(local: &ServingNode) -> String {
     format!("{}/topics/", local.host.identity().cluster)
 }
 
-fn nodes_prefix(local: &ServingNode) -> String {
+pub(super) fn nodes_prefix(local: &ServingNode) -> String {
     format!("{}/nodes/", local.host.identity().cluster)
 }
 
@@ -74,8 +74,8 @@ impl Bucket {
         requests::write(self.store(), key, vec![Bytes::from_static(b"duramen\n")]).await
     }
 
-    /// Checks that the store has one of two uploaded objects, and the markers of most nodes. A store
-    /// without them gets no marker. In doubt, it also checks that the store accepts writes.
+    /// Checks that the store has or had one of two uploaded objects, and the markers of most nodes.
+    /// Another store gets no marker. In doubt, it also checks that the store accepts writes.
     pub(super) async fn check(
         &self,
         local: &ServingNode,
@@ -85,12 +85,10 @@ impl Bucket {
         if is_in_doubt {
             self.has_written.store(false, Ordering::Relaxed);
         }
-        if let Some([newest, oldest]) = objects {
-            match self.require_object(newest).await {
-                // One lost object must not stop the uploads of all partitions.
-                Err(TierError::HistoryMissing { .. }) => self.require_object(oldest).await?,
-                found => found?,
-            }
+        if let Some([newest, oldest]) = objects
+            && !self.has_object(newest).await?
+        {
+            self.require_unless_lost(local, oldest).await?;
         }
         self.check_shared(local).await?;
         if !self.has_written.load(Ordering::Relaxed) {
@@ -104,16 +102,6 @@ impl Bucket {
     pub(super) async fn confirm(&self, local: &ServingNode) -> Result<(), TierError> {
         self.health.checked().await?;
         self.check_shared(local).await
-    }
-
-    /// Reads a byte, because a store may show the size of an object that it cannot decrypt.
-    pub(super) async fn require_object(&self, key: &str) -> Result<(), TierError> {
-        match requests::named(key, self.store().get(key, 0..1)).await {
-            Err(TierError::Store { key, error: StoreError::Missing }) => {
-                Err(TierError::HistoryMissing { key })
-            }
-            found => found.map(drop),
-        }
     }
 
     /// Checks that most nodes use this store. Otherwise, an upload would allow them to trim records

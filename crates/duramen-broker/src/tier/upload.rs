@@ -16,6 +16,7 @@ use super::bucket::topics_prefix;
 use super::job::{Job, commit, notes};
 use crate::cold::{TierError, requests};
 use crate::error::BrokerError;
+use crate::forward::format::Presence;
 
 /// The committed records that are not uploaded.
 #[derive(Clone, Copy, Debug, Default)]
@@ -94,10 +95,7 @@ impl Job {
         if !is_clean {
             // After a failure, this also tests the store before the log is read again.
             self.bucket.confirm(&self.local).await?;
-            // An adopted object belongs to another cluster, which may have deleted it.
-            if let Some(newest) = self.list.items.last().filter(|it| !it.is_adopted) {
-                self.bucket.require_object(&newest.key()).await?;
-            }
+            self.check_newest_object().await?;
             let marker = format!("{}{}", topics_prefix(&self.local), self.id.topic);
             self.bucket.mark(&marker).await?;
         }
@@ -119,6 +117,20 @@ impl Job {
             notes.orphans_since.get_or_insert_with(Instant::now);
         }
         Ok(is_listed)
+    }
+
+    async fn check_newest_object(&self) -> Result<(), TierError> {
+        // An adopted object belongs to another cluster, which may have deleted it.
+        let Some(newest) = self.list.items.last().filter(|it| !it.is_adopted) else {
+            return Ok(());
+        };
+        let key = newest.key();
+        if self.bucket.require_unless_lost(&self.local, &key).await? == Presence::Lost {
+            tracing::error!(partition = %self.id, key, "the store has lost an object: put a copy back");
+            // The failed read reaches `doctor` and the alerts.
+            drop(self.bucket.cold.load(&self.list, newest.span.start, newest.span.start).await);
+        }
+        Ok(())
     }
 
     async fn read(&self, bytes: u64) -> Result<Option<(Item, Vec<Bytes>)>, BrokerError> {
