@@ -272,6 +272,29 @@ def test_groups_and_queues_continue_at_the_first_object_that_exists(tier):
         assert sorted("".join(new(f"queue work {queue} --count 5 -- /bin/cat"))) == numbers(5, 10)
 
 
+@pytest.mark.parametrize("gone", [1, 2])
+def test_resumed_restore_skips_the_objects_that_have_expired_meanwhile(tier, gone):
+    old, new = tier.start("old", tier.options()), tier.start("new", tier.options())
+    old.create("events", options=TIERED)
+    for end in (1, 2):
+        old("produce events", [end - 1])
+        wait_for(lambda end=end: tier_of(old)["tier_end_offset"] == end)
+    old("topic alter events --config remote.log.copy.disable=true")
+    old("produce events", [2])
+    tier.wait_for("events", 3, is_uploaded=False)
+    objects = tier.objects(old.json("topic describe events")["id"])
+    old.servers.stop([1])
+    batches = tier.newest().parents[1] / "batches"
+    hidden = batches.rename(tier.home / "hidden")
+    new("restore tier", code=1)
+    hidden.rename(batches)
+    for path in objects[:gone]:
+        path.unlink()
+    new("restore tier")
+    assert new.json("topic describe events")["partitions"][0]["log_start_offset"] == gone
+    assert new("consume events") == numbers(gone, 3)
+
+
 def test_catalog_keeps_and_names_the_partitions_of_a_dead_node(tier):
     def wait_for_stale(count):
         series = re.compile(r"(?m)^duramen_tier_catalog_stale_partitions (\d+)")

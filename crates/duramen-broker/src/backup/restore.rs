@@ -16,7 +16,7 @@ use duramen_metadata::{
 use duramen_node::{find_fresh, wait_formed};
 use duramen_queue::limits::RESTORED_COUNT_MAX;
 use duramen_queue::{Destination, ImportTarget, Ledgers};
-use duramen_raft::tier::Change;
+use duramen_raft::tier::{Change, List};
 use duramen_raft::{Batches, Proposal, RaftGroup, Restored};
 use duramen_record::{Batch, Compression, split_batches};
 use duramen_types::{
@@ -258,24 +258,39 @@ impl<'a> Target<'a> {
     async fn adopt(&mut self, list: &[u8]) -> Result<(), BrokerError> {
         let invalid = |rule: &'static str| BrokerError::invalid("list", rule);
         let list = objects::decode_foreign(self.local, list)?;
+        if list.items.is_empty() && self.group.tier().is_none() {
+            return Ok(());
+        }
         if !TierConfig::is_enabled(&self.local.find_by_id(self.id)?.topic.settings) {
             return Err(invalid("needs a tiered topic: start every node with --tier URL"));
         }
         match self.group.tier() {
+            // An earlier run has adopted the list, and uploads may have extended it.
             Some(known) if known.end >= list.end => {
-                // An earlier run has adopted the list, and uploads may have extended it.
-                if known.offsets().start == list.offsets().start {
-                    return Ok(());
-                }
-                return Err(invalid(
-                    "has another start than in the earlier run: delete the topic, and restore it again",
-                ));
+                return self.skip_gone(&known, list.offsets().start).await;
             }
             None if list.end == self.end_offset && list.end == self.group.local_start_offset() => {}
             _ => return Err(invalid("must follow a skip to its end")),
         }
         objects::check_readable(self.log, &list).await?;
         self.commit(Restored::Tier(Change::Adopt(Box::new(list)).encode())).await
+    }
+
+    /// Drops the adopted objects before `start`, which have left the store since an earlier run.
+    async fn skip_gone(&mut self, known: &List, start: Offset) -> Result<(), BrokerError> {
+        if start == known.offsets().start {
+            return Ok(());
+        }
+        if start < known.offsets().start {
+            let rule =
+                "has objects that the earlier run lacked: delete the topic, and restore it again";
+            return Err(BrokerError::invalid("list", rule));
+        }
+        let change = match self.log.cold.find_object(known, start, &|_| true).await? {
+            Some(first) => Change::Expire(known.generation, Box::new(first)),
+            None => Change::ExpireAll(known.generation, known.end),
+        };
+        self.commit(Restored::Tier(change.encode())).await
     }
 
     async fn append(&mut self, payload: Bytes) -> Result<(), BrokerError> {

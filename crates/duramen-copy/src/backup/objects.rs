@@ -93,7 +93,8 @@ pub(super) async fn skip_gone(
             saved.start = start;
             // A consumer whose offset is out of range may skip to the end.
             saved.groups.values_mut().for_each(|(offset, _)| *offset = start.max(*offset));
-            saved.objects = Some(objects).filter(|it| !it.offsets().is_empty());
+            // An earlier run may have adopted the objects, so even an empty list is sent.
+            saved.objects = Some(objects);
         }
         for (Range { start, end }, error) in remaining.holes {
             progress.warn(&format!(
@@ -112,7 +113,8 @@ pub(super) async fn check_adoptable(
     archive: &Archive,
     manifest: &Manifest,
 ) -> Result<(), CliError> {
-    let Some(objects) = manifest.partitions().find_map(|(.., saved)| saved.objects.as_ref()) else {
+    let mut lists = manifest.partitions().filter_map(|(.., saved)| saved.objects.as_ref());
+    let Some(objects) = lists.find(|it| !it.offsets().is_empty()) else {
         return Ok(());
     };
     let (list, tier) = (objects.0.encode(), archive.tier.as_deref().unwrap_or_default());
