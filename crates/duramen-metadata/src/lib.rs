@@ -68,7 +68,7 @@ pub use replace::{
 };
 pub use replication::{Reachability, is_resizing, plan_replication};
 pub use report::{NodeReport, ReplicaLoad, Reports};
-pub use restore::{RESTORED_FROM, RESTORED_UNTIL, RESTORING};
+pub use restore::{RESTORED_FROM, RESTORED_UNTIL, RESTORING, RESTORING_WITH_UPLOADS};
 pub use schemas::{plan_create_schemas_topic, plan_restore_topic};
 pub use stalls::Stalls;
 pub use state::State;

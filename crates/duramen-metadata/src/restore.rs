@@ -12,6 +12,10 @@ pub const RESTORED_FROM: &str = "restore.backup";
 /// The setting that is present until the topic is complete.
 pub const RESTORING: &str = "restore.running";
 
+/// The value of [`RESTORING`] if the restore began at feature level 14 or later. Older leaders neither
+/// upload during a restore, nor expect open messages whose records are only in the tier.
+pub const RESTORING_WITH_UPLOADS: &str = "uploads";
+
 /// The setting with a time in milliseconds that no append time of a restored record exceeds.
 pub const RESTORED_UNTIL: &str = "restore.until";
 
@@ -24,6 +28,12 @@ impl Topic {
     #[must_use]
     pub fn is_restoring(&self) -> bool {
         self.settings.contains_key(RESTORING)
+    }
+
+    /// Whether a restore is filling the topic, and its records may move to a tier meanwhile.
+    #[must_use]
+    pub fn is_restoring_with_uploads(&self) -> bool {
+        self.settings.get(RESTORING).is_some_and(|it| it == RESTORING_WITH_UPLOADS)
     }
 
     /// The id of the backup from which the topic was created.

@@ -43,7 +43,7 @@ pub fn metadata_log() -> LogOptions {
 
 /// Whether a restore fills a topic whose records are uploaded meanwhile.
 pub fn is_restored_through_tier(topic: &Topic) -> bool {
-    topic.is_restoring() && topic.tier().is_some_and(|tier| !tier.is_paused)
+    topic.is_restoring_with_uploads() && topic.tier().is_some_and(|tier| !tier.is_paused)
 }
 
 /// Options of a partition's log.

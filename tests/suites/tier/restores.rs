@@ -11,6 +11,7 @@ use duramen_client::{
 };
 use duramen_copy::{MemoryArchive, RestoreOptions, SaveOptions};
 use duramen_env::{Disk as _, SimDisk};
+use duramen_types::FeatureLevel;
 use futures::future::join;
 
 use super::harness::{Scene, TOPIC, pass, play_with, value};
@@ -105,6 +106,28 @@ fn topic_larger_than_a_disk_is_restored_through_a_failing_tier() {
         Box::pin(join(restoring, watching)).await;
         scene.disks.iter().for_each(|disk| disk.set_capacity(None));
         Box::pin(check_contents(scene)).await;
+        scene.client.admin().delete_topic(TOPIC).await.unwrap();
+    });
+}
+
+#[test]
+fn restore_below_level_14_keeps_its_records_on_the_disks() {
+    let configure = |options: &mut StartOptions| {
+        configure(options);
+        options.node.level = FeatureLevel::THIRTEEN;
+    };
+    play_with(1, configure, async |scene| {
+        let archive = Box::pin(back_up(scene)).await;
+        scene.client.admin().delete_topic(TOPIC).await.unwrap();
+        scene.check_bucket().await;
+        // The records take more than the share of a restore that waits for uploads.
+        scene.disks[0].set_capacity(Some(100 << 20));
+        pass(1).await;
+        archive.restore(&scene.client, &RestoreOptions::default()).await.unwrap();
+        scene.disks[0].set_capacity(None);
+        scene.store.set_down(true);
+        Box::pin(check_contents(scene)).await;
+        scene.store.set_down(false);
         scene.client.admin().delete_topic(TOPIC).await.unwrap();
     });
 }

@@ -41,7 +41,10 @@ impl Pace {
         bytes: u64,
     ) -> Result<(), BrokerError> {
         let found = local.find_for_clients(&name.topic, name.topic_id, name.partition)?;
-        let Some(tier) = found.topic.tier() else { return Ok(()) };
+        let Some(tier) = found.topic.tier().filter(|_| found.topic.is_restoring_with_uploads())
+        else {
+            return Ok(());
+        };
         let handle = local.led(&found)?;
         let partition = found.topic.partition(name.partition);
         let nodes: Vec<_> =

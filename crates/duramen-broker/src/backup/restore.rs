@@ -10,8 +10,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use duramen_boxed::boxed;
 use duramen_metadata::{
-    Command, ConfigKey, Outcome, RESTORED_FROM, RESTORED_UNTIL, RESTORING, SCHEMAS_TOPIC,
-    TierConfig, Topic, TopicChange, TopicRequest, plan_restore_topic,
+    Command, ConfigKey, Outcome, RESTORED_FROM, RESTORED_UNTIL, RESTORING, RESTORING_WITH_UPLOADS,
+    SCHEMAS_TOPIC, TierConfig, Topic, TopicChange, TopicRequest, plan_restore_topic,
 };
 use duramen_node::{find_fresh, wait_formed};
 use duramen_queue::limits::RESTORED_COUNT_MAX;
@@ -95,7 +95,10 @@ impl Backup {
             (plan_restore_topic(&state, &request, now, random)?, count)
         };
         if let Command::CreateTopic(new) = &mut command {
-            new.settings.extend([RESTORED_FROM, RESTORING].map(|key| (key.into(), backup.into())));
+            let may_upload = local.metadata().level() >= FeatureLevel::FOURTEEN;
+            let mark = if may_upload { RESTORING_WITH_UPLOADS } else { backup };
+            new.settings.insert(RESTORING.into(), mark.into());
+            new.settings.insert(RESTORED_FROM.into(), backup.into());
         }
         if count > 0 {
             change(local, &Command::AllocateProducers { count }).await?;

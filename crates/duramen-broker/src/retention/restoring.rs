@@ -11,9 +11,14 @@ use duramen_types::{Offset, TopicPartition};
 use crate::access::serving_node::ServingNode;
 use crate::deletion::Trim;
 
-/// Returns the topic of a partition, if it is being restored.
+/// Returns the topic of a partition, if it is being restored and may upload meanwhile.
 pub(super) fn topic(local: &ServingNode, id: TopicPartition) -> Option<Arc<Topic>> {
-    local.metadata().state().topic_by_id(id.topic).filter(|it| it.is_restoring()).cloned()
+    local
+        .metadata()
+        .state()
+        .topic_by_id(id.topic)
+        .filter(|it| it.is_restoring_with_uploads())
+        .cloned()
 }
 
 /// Returns the trim of the uploaded segments, if this replica leads.

@@ -66,6 +66,9 @@ impl Job {
         if topic.is_internal() || (config.is_none() && list.is_none()) {
             return None;
         }
+        if topic.is_restoring() && !topic.is_restoring_with_uploads() {
+            return None;
+        }
         if let Some(config) = config.as_mut().filter(|_| topic.is_restoring()) {
             config.local_retention_ms = Some(limits::RESTORE_UPLOAD_DELAY_MS);
             config.local_retention_bytes = None;
