@@ -10,6 +10,7 @@ from urllib.error import HTTPError
 from urllib.request import urlopen
 
 import pytest
+import xxhash
 from secured import GRPC, HOST, HTTP, PATIENCE, PROGRAM, Servers, wait_for
 from strict_store import TOKEN, StrictStore
 
@@ -209,6 +210,19 @@ def test_failing_catalogs_are_reported(node, store):
     wait_for(lambda: node.has_findings("catalog-behind") and node.metric("tier_catalog_failing") == 1)
     store.refuse = lambda _: None
     wait_for(node.has_findings)
+
+
+def test_new_writer_knows_that_the_newest_catalog_is_overdue(node, store):
+    node.start_on("tier")
+    node(f"topic create history {TIERED}")
+    wait_for(lambda: store.keys("/manifests/"))
+    store.refuse = lambda it: (403, "AccessDenied") if it.operation == "put" and "/catalog/" in it.key else None
+    node.stop([1])
+    newest = store.keys("/manifests/")[-1]
+    manifest = json.dumps({**json.loads(store.objects[newest].splitlines()[1]), "time": 1000}).encode()
+    store.objects[newest] = f"duramen-backup 1 {xxhash.xxh3_64_hexdigest(manifest)}\n".encode() + manifest
+    node.start_on("tier")
+    wait_for(lambda: node.metric("tier_catalog_overdue") == node.metric("tier_catalog_timestamp_seconds") == 1)
 
 
 def test_uploads_continue_after_a_loss_but_not_into_an_outdated_copy(tmp_path, store):

@@ -13,7 +13,7 @@ const OVERDUE: Duration = Duration::from_secs(300);
 pub struct CatalogStatus {
     /// When the node became the writer.
     pub writer_since: Timestamp,
-    /// The time of the newest catalog, once an attempt has succeeded.
+    /// The time of the newest catalog, once the node has read or written it.
     pub newest: Option<Timestamp>,
     /// The partitions whose current state that catalog lacks.
     pub stale_partitions: u32,

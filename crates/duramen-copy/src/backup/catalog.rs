@@ -37,11 +37,14 @@ impl CatalogState {
 
 /// Adds a catalog of the cluster at `address` and prunes old ones, unless the newest is younger
 /// than the interval. Describes the newest. The future can block its thread.
+///
+/// `on_found` receives the previous catalog before the work begins, which may fail or take long.
 pub fn update_catalogs<'a>(
     env: &'a Env,
     tier: &'a TierOptions,
     cluster: ClusterId,
     address: &'a str,
+    on_found: &'a dyn Fn(CatalogState),
 ) -> LocalBoxFuture<'a, Result<CatalogState, CliError>> {
     Box::pin(async move {
         let archive = Archive::catalogs(&tier.store, &tier.url, cluster);
@@ -51,6 +54,7 @@ pub fn update_catalogs<'a>(
             if u128::from(env.clock.now().as_millis().abs_diff(time)) < tier.interval.as_millis() {
                 return Ok(CatalogState::of(&manifest));
             }
+            on_found(CatalogState::of(&manifest));
         }
         let options = ClientOptions {
             client_id: "duramen-catalog".into(),

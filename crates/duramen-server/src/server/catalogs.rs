@@ -20,6 +20,9 @@ const NEWEST: &str = "duramen_tier_catalog_timestamp_seconds";
 /// Number of failed attempts to write a catalog.
 const FAILURES: &str = "duramen_tier_catalog_failures_total";
 
+/// The writer shares its status with the thread that does the work.
+type Status = watch::Sender<CatalogStatus>;
+
 #[derive(Clone)]
 struct Writer {
     env: Env,
@@ -37,13 +40,13 @@ pub(super) fn start(env: &Env, broker: &Arc<Broker>, address: &str) -> Option<Ta
 impl Writer {
     async fn run(self, broker: Arc<Broker>) {
         metrics::counter!(FAILURES).absolute(0);
-        let newest = watch::Sender::new(Duration::ZERO);
         loop {
             sleep(limits::CATALOG_CHECK_INTERVAL).await;
             let Some(cluster) = broker.backup().cluster_to_catalog() else { continue };
+            let status = Status::new(CatalogStatus::new(self.env.clock.now()));
             let leading = async {
                 while broker.backup().cluster_to_catalog().is_some() {
-                    metrics::gauge!(NEWEST).set(*newest.borrow());
+                    publish(&broker, &status);
                     sleep(limits::CATALOG_CHECK_INTERVAL).await;
                 }
             };
@@ -51,44 +54,34 @@ impl Writer {
                 biased;
                 () = broker.stopping() => return,
                 () = leading => {}
-                () = self.write_regularly(&broker, cluster, &newest) => {}
+                () = self.write_regularly(&broker, cluster, &status) => {}
             }
             broker.tier().set_catalog_status(None);
         }
     }
 
     /// Never returns.
-    async fn write_regularly(
-        &self,
-        broker: &Broker,
-        cluster: ClusterId,
-        newest: &watch::Sender<Duration>,
-    ) {
+    async fn write_regularly(&self, broker: &Broker, cluster: ClusterId, status: &Status) {
         let (interval, mut retry) = (self.tier.interval, limits::CATALOG_RETRY);
-        let mut status = CatalogStatus::new(self.env.clock.now());
-        broker.tier().set_catalog_status(Some(status.clone()));
         loop {
-            let pause = match self.check_and_write(broker, cluster).await {
-                Ok(CatalogState { time, stale_partitions }) => {
-                    let millis = u64::try_from(time.as_millis()).unwrap_or(0);
-                    newest.send_replace(Duration::from_millis(millis));
+            let pause = match self.check_and_write(broker, cluster, status).await {
+                Ok(newest) => {
                     retry = limits::CATALOG_RETRY;
-                    status.newest = Some(time);
-                    status.stale_partitions = stale_partitions;
-                    status.last_error = None;
-                    let age = self.env.clock.now().millis_since(time);
+                    note_newest(status, newest);
+                    status.send_modify(|it| it.last_error = None);
+                    let age = self.env.clock.now().millis_since(newest.time);
                     interval.saturating_sub(Duration::from_millis(age))
                 }
                 Err(error) => {
                     metrics::counter!(FAILURES).increment(1);
                     tracing::warn!(%error, "could not write a catalog to the tier");
-                    status.last_error = Some(error);
+                    status.send_modify(|it| it.last_error = Some(error));
                     let pause = retry.min(interval);
                     retry = pause.saturating_mul(2);
                     pause
                 }
             };
-            broker.tier().set_catalog_status(Some(status.clone()));
+            publish(broker, status);
             sleep(pause.max(limits::CATALOG_CHECK_INTERVAL)).await;
         }
     }
@@ -97,20 +90,27 @@ impl Writer {
         &self,
         broker: &Broker,
         cluster: ClusterId,
+        status: &Status,
     ) -> Result<CatalogState, String> {
         broker.tier().check_store().await.map_err(|error| error.to_string())?;
-        let task = self.env.tasks.request("catalog", self.clone().write(cluster));
+        let task = self.env.tasks.request("catalog", self.clone().write(cluster, status.clone()));
         let written = task.finished().await.ok().flatten();
         written.unwrap_or_else(|| Err("the task has panicked".to_owned()))
     }
 
     /// Uses a thread, because a backup hashes and syncs files. Dropping the future cancels the work.
-    async fn write(self, cluster: ClusterId) -> Result<CatalogState, String> {
+    async fn write(self, cluster: ClusterId, status: Status) -> Result<CatalogState, String> {
         let (_running, cancelled) = oneshot::channel::<()>();
         let (env, runtime) = (self.env.clone(), Handle::current());
         let work = move || {
-            let updating =
-                duramen_copy::update_catalogs(&self.env, &self.tier, cluster, &self.address);
+            let on_found = |found| note_newest(&status, found);
+            let updating = duramen_copy::update_catalogs(
+                &self.env,
+                &self.tier,
+                cluster,
+                &self.address,
+                &on_found,
+            );
             runtime.block_on(async move {
                 tokio::select! {
                     biased;
@@ -121,4 +121,18 @@ impl Writer {
         };
         env.tasks.compute("catalog", work).await
     }
+}
+
+fn note_newest(status: &Status, newest: CatalogState) {
+    status.send_modify(|it| {
+        it.newest = Some(newest.time);
+        it.stale_partitions = newest.stale_partitions;
+    });
+}
+
+fn publish(broker: &Broker, status: &Status) {
+    let status = status.borrow().clone();
+    let millis = status.newest.and_then(|it| u64::try_from(it.as_millis()).ok());
+    metrics::gauge!(NEWEST).set(Duration::from_millis(millis.unwrap_or(0)));
+    broker.tier().set_catalog_status(Some(status));
 }
