@@ -1,12 +1,14 @@
 """Checks that reading a topic through queues neither deletes its records nor fills the disks."""
 
 import json
+import subprocess
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
 from confluent_kafka import Producer
 from conftest import Cluster
+from secured import PROGRAM
 from test_grpc import call, stubs  # noqa: F401
 from test_tier import COLD, RECORDS, consume, run, wait_for, write_cold
 
@@ -35,6 +37,10 @@ def work(cluster, queue, count, **outcome):
         call(cluster.grpc, "Queue", "Settle", queue=queue, settlements=[{"receipt": it.receipt, **outcome} for it in messages])
         taken += [(it.record.offset, it.record.value.decode()) for it in messages]
     return taken
+
+
+def diagnose(cluster):
+    return subprocess.run([PROGRAM, "doctor", "--all", "--servers", cluster.grpc], capture_output=True, text=True, check=False).stdout
 
 
 def await_retention(cluster, name):
@@ -67,6 +73,16 @@ def test_entries_of_a_queue_delete_no_record(cluster, name):
     expected = work(cluster, name, 50)
     await_retention(cluster, name)
     assert consume(cluster, name) == expected
+    assert f"{name}/0: retention.bytes" in diagnose(cluster)
+
+
+def test_doctor_names_the_message_that_keeps_expired_objects(cluster, name):
+    write_cold(cluster, name)
+    run(cluster, "queue", "create", name, "--topic", name, "--set=start=earliest")
+    work(cluster, name, 1)
+    assert f"{name}/0: retention" not in diagnose(cluster)
+    run(cluster, "topic", "alter", name, "--yes", "--config=retention.bytes=0", "--config=local.retention.bytes=-2")
+    assert f"{name}/0: retention, because a queue has not finished the message at offset 1;" in diagnose(cluster)
 
 
 @pytest.mark.parametrize("setting", ["order=none", "max.priority=5"])

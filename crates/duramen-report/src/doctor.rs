@@ -11,6 +11,7 @@ mod tests;
 mod tier;
 mod workloads;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -133,6 +134,7 @@ pub fn diagnose(
     nodes::check(nodes, &mut findings);
     partitions::check(nodes, earlier, &mut findings);
     check_settings(nodes, &mut findings);
+    check_unenforced(nodes, &mut findings);
     tier::check(nodes, &mut findings);
     for GroupHealth { group, lag_records, is_empty, stuck, .. } in groups {
         let (check, text) = match stuck {
@@ -147,13 +149,20 @@ pub fn diagnose(
     findings
 }
 
+/// Uses all reports, because only the leader of a partition reports its retention.
+fn check_unenforced(nodes: &[SurveyedNode], findings: &mut Findings) {
+    let mut seen = BTreeSet::new();
+    for line in nodes.iter().flat_map(|it| &it.report).flat_map(|it| &it.unenforced_settings) {
+        if seen.insert(line) {
+            findings.add(checks::NOT_ENFORCED, line.clone());
+        }
+    }
+}
+
 /// Uses the report with the newest metadata. An older node reports no settings.
 fn check_settings(nodes: &[SurveyedNode], findings: &mut Findings) {
     let reports = nodes.iter().filter_map(|it| Some((it.metadata_index, it.report.as_ref()?)));
     let newest = reports.max_by_key(|(index, it)| (*index, it.dead_letter_settings.len()));
-    for line in newest.into_iter().flat_map(|(_, report)| &report.unenforced_settings) {
-        findings.add(checks::NOT_ENFORCED, line.clone());
-    }
     let settings = newest.into_iter().flat_map(|(_, report)| &report.dead_letter_settings);
     for DeadLetterReport { queue, setting, refusal } in settings {
         let is_route = setting.starts_with("label.servicebus.");

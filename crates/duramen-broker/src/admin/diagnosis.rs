@@ -52,7 +52,7 @@ pub struct NodeDiagnosis {
     pub has_hidden_topics: bool,
     /// The first dead-letter settings without a working owner. Needs a probe.
     pub dead_letter_settings: Vec<DeadLetterReport>,
-    /// Settings of other systems that are stored but not enforced.
+    /// Settings that are stored but not enforced.
     pub unenforced_settings: Vec<String>,
 }
 

@@ -1,11 +1,13 @@
-//! Finds the settings of other systems that are stored but not enforced.
+//! Finds the settings that are stored but not enforced: those of other systems, and a retention that
+//! queues exceed.
 
-use duramen_metadata::{Settings, State};
-use duramen_types::label;
+use duramen_metadata::{Settings, State, Topic};
+use duramen_types::{TopicPartition, label};
 
 use crate::access::authorize::{Caller, Operation, Resource};
 use crate::access::serving_node::ServingNode;
 use crate::limits;
+use crate::tier::holding_message;
 
 /// The labels, and what their users call them.
 const LABELS: [(&str, &str); 5] = [
@@ -22,17 +24,21 @@ pub(super) fn report(local: &ServingNode, state: &State, caller: &Caller) -> Vec
         line("queue", &it.name, &it.settings)
             .filter(|_| local.guard.allows(caller, Operation::Describe, Resource::Queue(&it.name)))
     });
-    let topics = state.topics().filter_map(|it| {
-        line("topic", &it.name, &it.settings).filter(|_| {
-            local.guard.allows(caller, Operation::DescribeConfigs, Resource::Topic(&it.name))
-        })
-    });
+    let may_describe = |topic: &Topic| {
+        local.guard.allows(caller, Operation::DescribeConfigs, Resource::Topic(&topic.name))
+    };
+    let topics = state
+        .topics()
+        .filter_map(|it| line("topic", &it.name, &it.settings).filter(|_| may_describe(it)));
+    let read = state.topics().filter(|it| state.queues().of_topic(it.id).next().is_some());
+    let retentions = read.filter_map(|it| retention_line(local, it).filter(|_| may_describe(it)));
     let is_active = |text: &&str| text.contains(">true<") || text.contains("<CorsRule>");
     let azure = state
         .label(label::AZURE_PROPERTIES)
         .filter(is_active)
         .map(|_| "Azure's service properties".to_owned());
-    azure.into_iter().chain(queues).chain(topics).take(limits::REPORTED_SETTINGS).collect()
+    let lines = retentions.chain(azure).chain(queues).chain(topics);
+    lines.take(limits::REPORTED_SETTINGS).collect()
 }
 
 fn line(kind: &str, name: &str, settings: &Settings) -> Option<String> {
@@ -41,4 +47,34 @@ fn line(kind: &str, name: &str, settings: &Settings) -> Option<String> {
     let found: Vec<_> =
         LABELS.iter().filter(|(key, _)| is_set(key)).map(|(_, name)| *name).collect();
     (!found.is_empty()).then(|| format!("{kind} {name}: {}", found.join(", ")))
+}
+
+/// Describes the first partition that this node leads, and whose queues exceed its retention.
+fn retention_line(local: &ServingNode, topic: &Topic) -> Option<String> {
+    topic.partitions().find_map(|(partition, _)| {
+        let excess = describe_excess(local, topic, TopicPartition { topic: topic.id, partition })?;
+        Some(format!("topic {}/{partition}: {excess}", topic.name))
+    })
+}
+
+fn describe_excess(local: &ServingNode, topic: &Topic, id: TopicPartition) -> Option<String> {
+    let handle = local.replicas.get(id).filter(|it| it.group.serving_term().is_some())?;
+    if topic.tier().is_some() {
+        let offset = holding_message(local, topic, id, &handle.group)?;
+        return Some(format!(
+            "retention, because a queue has not finished the message at offset {offset}; \
+             see `duramen queue explain`"
+        ));
+    }
+    let config = topic.config();
+    let tolerated = config.retention_bytes?.max(config.segment_bytes);
+    // Retention by size removes the segments before the first record.
+    let kept = handle.group.segments().into_iter().skip_while(|it| it.base_offset == it.end_offset);
+    let bytes: u64 = kept.map(|it| it.bytes.saturating_sub(it.record_bytes)).sum();
+    (bytes > tolerated).then(|| {
+        format!(
+            "retention.bytes, because {bytes} bytes of queue entries stay as long as older records; \
+             lower retention.ms, or use `duramen topic delete-records`"
+        )
+    })
 }

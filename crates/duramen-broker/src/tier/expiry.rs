@@ -5,14 +5,16 @@
 
 use std::ops::Range;
 
+use duramen_metadata::Topic;
 use duramen_node::with_causes;
 use duramen_queue::Carry;
-use duramen_raft::Expiry;
-use duramen_raft::tier::{Change, Item, Keep};
-use duramen_types::{LedgerEntry, LedgerId, Offset};
+use duramen_raft::tier::{Change, Item, Keep, List};
+use duramen_raft::{Expiry, RaftGroup};
+use duramen_types::{LedgerEntry, LedgerId, Offset, TopicPartition};
 use tokio::time::{Instant, sleep};
 
 use super::job::Job;
+use crate::access::serving_node::ServingNode;
 use crate::cold::TierError;
 use crate::deletion::{Deletion as _, TierTrim, confirm};
 use crate::error::BrokerError;
@@ -49,22 +51,10 @@ impl Job {
     /// the local one, so the log can always be trimmed up to the tier's end.
     fn due_expiry(&self) -> Option<Keep> {
         let oldest = self.list.oldest?;
-        let config = self.topic.config();
         let group = &self.handle.group;
-        let expiry = self.local.host.time().confirmed().zip(config.retention_ms);
-        let expiry = expiry.map(|(now, ms)| Expiry {
-            now,
-            before: now.saturating_add_millis(-i64::try_from(ms).unwrap_or(i64::MAX)),
-        });
-        // Segments that are partly uploaded do not count, so no byte counts twice.
-        let bytes = config.retention_bytes.map(|bytes| {
-            let segments =
-                group.segments().into_iter().filter(|it| it.base_offset >= self.list.end);
-            bytes.saturating_sub(segments.map(|it| it.record_bytes).sum())
-        });
-        let first_offset = self.first_record();
-        let mut keep =
-            Keep { expiry, bytes, first_offset, needed: self.progress.local_start_offset };
+        let mut keep = retained(&self.local, &self.topic, self.id, group, &self.list);
+        keep.needed = self.progress.local_start_offset;
+        let first_offset = keep.first_offset;
         let (frontier, known) = group.with_ledgers(|it| (it.frontier(), it.metadata_index()));
         keep.needed = keep.needed.min(frontier.unwrap_or(keep.needed).max(first_offset));
         if self.list.keeps(&oldest, &keep) || self.ledgers().iter().any(|it| it.get() > known.get())
@@ -163,6 +153,47 @@ impl Job {
                 || ledgers.first_uncopied(offsets).is_some()
         })
     }
+}
+
+/// Returns what the settings keep in the tier, regardless of queues and disks.
+fn retained(
+    local: &ServingNode,
+    topic: &Topic,
+    id: TopicPartition,
+    group: &RaftGroup,
+    list: &List,
+) -> Keep {
+    let config = topic.config();
+    let expiry = local.host.time().confirmed().zip(config.retention_ms);
+    let expiry = expiry.map(|(now, ms)| Expiry {
+        now,
+        before: now.saturating_add_millis(-i64::try_from(ms).unwrap_or(i64::MAX)),
+    });
+    // Segments that are partly uploaded do not count, so no byte counts twice.
+    let bytes = config.retention_bytes.map(|bytes| {
+        let segments = group.segments().into_iter().filter(|it| it.base_offset >= list.end);
+        bytes.saturating_sub(segments.map(|it| it.record_bytes).sum())
+    });
+    let first_offset = local.first_offset(id).max(list.offsets().start);
+    Keep { expiry, bytes, first_offset, needed: list.end }
+}
+
+/// Returns the first message of a backlog that keeps the oldest object beyond its retention.
+pub(crate) fn holding_message(
+    local: &ServingNode,
+    topic: &Topic,
+    id: TopicPartition,
+    group: &RaftGroup,
+) -> Option<Offset> {
+    let list = group.tier()?;
+    let keep = retained(local, topic, id, group, &list);
+    let expired = list.oldest.filter(|it| !list.keeps(it, &keep))?;
+    let offsets = keep.first_offset..expired.span.end;
+    group.with_ledgers(|ledgers| {
+        let unexamined =
+            ledgers.frontier().map(|it| it.max(offsets.start)).filter(|it| *it < offsets.end);
+        ledgers.first_in_line(offsets).into_iter().chain(unexamined).min()
+    })
 }
 
 /// Names some records, and no entry of the log.

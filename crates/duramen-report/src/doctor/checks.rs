@@ -303,8 +303,9 @@ pub(super) const ROUTE_UNCHECKED: Check = Check {
 pub(super) const NOT_ENFORCED: Check = Check {
     severity: Severity::Note,
     name: "not-enforced",
-    problem: "settings of other systems are stored, but not enforced",
-    advice: "limit access with `duramen acl`, encrypt the disks, and delete unused queues yourself",
+    problem: "settings are stored, but not enforced",
+    advice: "for those of other systems, limit access with `duramen acl`, encrypt the disks, \
+             and delete unused queues yourself",
 };
 
 pub(super) const NOT_CHECKED: Check = Check {
