@@ -17,6 +17,9 @@ const PREFIX: &str = "ERROR_CODE_";
 pub(crate) struct ApiError {
     status: u16,
     pub(super) body: ErrorJson,
+    /// Whether the object store has failed. That error has no code of its own.
+    #[serde(default)]
+    pub(super) is_of_tier: bool,
 }
 
 impl ApiError {
@@ -34,6 +37,7 @@ impl ApiError {
         Self {
             status: status(code),
             body: ErrorJson { error, text, hint: hint.map(str::to_owned) },
+            is_of_tier: false,
         }
     }
 
@@ -62,11 +66,6 @@ impl ApiError {
     /// Whether the request had no effect, because it did not reach a leader.
     pub(super) fn is_without_leader(&self) -> bool {
         [ErrorCode::NotLeader, ErrorCode::Unavailable].into_iter().any(|code| self.is(code))
-    }
-
-    /// Whether the object store has failed. That error has no code of its own.
-    pub(super) fn is_of_tier(&self) -> bool {
-        self.body.text.starts_with(&BrokerError::Tier { reason: String::new() }.to_string())
     }
 }
 
@@ -99,6 +98,9 @@ impl From<BrokerError> for ApiError {
             // The broker's text is for clients that have sequence numbers.
             BrokerError::UnknownOutcome => {
                 Self::new(error.code(), "there was no answer in time, so the outcome is unknown")
+            }
+            BrokerError::Tier { .. } => {
+                Self { is_of_tier: true, ..Self::new(error.code(), error.describe()) }
             }
             _ => Self::new(error.code(), error.describe()),
         }

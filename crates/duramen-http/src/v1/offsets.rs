@@ -101,7 +101,7 @@ fn combine(survey: Survey<Offsets>, partitions: &[u32]) -> Reply<(Offsets, Optio
     // A node that does not respond counts as a missing leader.
     let mut errors = survey.failures.into_iter().map(|(_, error)| error);
     let is_silent = |it: &ApiError| it.is_without_leader() || it.is(ErrorCode::UnknownOutcome);
-    match errors.find(|it| it.is_of_tier() || !is_silent(it)) {
+    match errors.find(|it| it.is_of_tier || !is_silent(it)) {
         // Before an upgrade is finalized, no other node can be asked, so a retry is useless.
         Some(error) if error.is(ErrorCode::InvalidRequest) => Err(error),
         error => Ok((found, error)),
