@@ -62,7 +62,7 @@ impl Round<'_> {
     }
 
     /// Like [`Self::can_read`]. After a miss, the current queue awaits the tier.
-    pub(crate) fn is_loaded(&mut self, offset: Offset) -> bool {
+    pub(crate) fn load_or_wait(&mut self, offset: Offset) -> bool {
         let is_loaded = self.can_read(offset);
         self.awaits_tier |= !is_loaded;
         is_loaded

@@ -54,7 +54,7 @@ impl Queue {
         let must_copy = round.must_copy_cold();
         self.copy_forward(round, carry, |round, offset, message| {
             let is_wanted = offset >= first && (must_copy || (message.is_set_aside() && *has_room));
-            Ok(is_wanted && !round.awaits_tier && self.is_loaded(round, offset))
+            Ok(is_wanted && !round.awaits_tier && self.load_or_wait(round, offset))
         })
     }
 

@@ -76,7 +76,7 @@ impl Queue {
         let (mut page, mut bytes) = (Page::default(), 0);
         for &(_, offset) in self.index.claimable.iter().take(limits::CLAIM_MESSAGES) {
             let Some(message) = self.message(offset) else { continue };
-            if self.index.uncopied.contains(&offset) || !self.is_loaded(round, offset) {
+            if self.index.uncopied.contains(&offset) || !self.load_or_wait(round, offset) {
                 break;
             }
             let peeked = self.peeked(round, offset, message)?;

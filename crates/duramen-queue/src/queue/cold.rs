@@ -18,7 +18,7 @@ impl Queue {
     ) -> Result<Call, CallError> {
         if let Call::Explain(Some(offset)) = &call
             && *offset >= self.ledger.frontier
-            && !round.is_loaded(*offset)
+            && !round.load_or_wait(*offset)
         {
             return Err(QueueError::Examining(round.cold_end).into());
         }
@@ -38,7 +38,7 @@ impl Queue {
     }
 
     /// Like [`Self::can_read`]. After a miss, the queue awaits the tier.
-    pub(super) fn is_loaded(&self, round: &mut Round<'_>, offset: Offset) -> bool {
+    pub(super) fn load_or_wait(&self, round: &mut Round<'_>, offset: Offset) -> bool {
         let is_loaded = self.can_read(round, offset);
         round.awaits_tier |= !is_loaded;
         is_loaded

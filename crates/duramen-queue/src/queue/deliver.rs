@@ -72,7 +72,7 @@ impl Queue {
                 follower.and_then(|place| followers.take(&place)).map(|(_, offset)| offset);
             let Some(offset) = suspect.or(follower).or(head) else { break };
             let Some(message) = self.message(offset) else { break };
-            if !self.is_loaded(round, offset) {
+            if !self.load_or_wait(round, offset) {
                 break;
             }
             let Some(StoredRecord { record, .. }) = self.deliverable(round, offset, message)?

@@ -21,7 +21,7 @@ impl Queue {
         is_needed: impl Fn(&Self, Offset) -> bool,
     ) -> Result<(), ReadError> {
         let mut next = self.ledger.frontier;
-        if next >= round.offsets.end || !is_needed(self, next) || !round.is_loaded(next) {
+        if next >= round.offsets.end || !is_needed(self, next) || !round.load_or_wait(next) {
             return Ok(());
         }
         if next < round.cold_end && round.must_copy_cold() && !round.partition.has_room_for_copies()
@@ -36,7 +36,7 @@ impl Queue {
             && self.has_room(round)
             && is_needed(self, next)
             && !round.awaits_tier
-            && round.is_loaded(next)
+            && round.load_or_wait(next)
         {
             self.examine_one(round, next)?;
             next = self.pass_removed(round, next);
@@ -189,7 +189,7 @@ impl Queue {
         duplicates.next = duplicates.next.max(first);
         while duplicates.next < frontier
             && round.has_budget(Phase::Prepare)
-            && round.is_loaded(duplicates.next)
+            && round.load_or_wait(duplicates.next)
         {
             if let Found::Record(stored) = round.records.record(round.partition, duplicates.next)?
                 && round.matches(&self.policy.filter, &stored.record)

@@ -55,7 +55,7 @@ impl Queue {
             let unexamined = self.has_backlog(round).then_some(self.ledger.frontier);
             let Some(offset) = self.index.ready.oldest().or(unexamined) else { break };
             let is_known = self.front.is_some_and(|(front, _)| front == offset);
-            if unexamined == Some(offset) && !is_known && !round.is_loaded(offset) {
+            if unexamined == Some(offset) && !is_known && !round.load_or_wait(offset) {
                 break;
             }
             if !is_known && !self.can_read(round, offset) {

@@ -131,7 +131,7 @@ impl Queue {
         while round.has_budget(Phase::Deliver)
             && let Some(offset) = self.index.keyless.first()
             && let Some(message) = self.message(offset)
-            && self.is_loaded(round, offset)
+            && self.load_or_wait(round, offset)
         {
             if let Found::Record(stored) = self.record(round, offset)?
                 && let Some(key) = self.policy.key(&stored.record)
@@ -193,7 +193,7 @@ impl Queue {
         while *may_have_free
             && round.has_budget(Phase::Deliver)
             && let Some((offset, message)) = self.first_free()
-            && self.is_loaded(round, offset)
+            && self.load_or_wait(round, offset)
         {
             if let Some(stored) = self.deliverable(round, offset, message)? {
                 // A queue that had an order before has hashed keys of any length.
@@ -248,7 +248,7 @@ impl Queue {
         while deliveries.len() < take.messages_max.max(1).min(room)
             && round.has_budget(Phase::Deliver)
             && let Some((offset, message)) = self.next_of_session(key)
-            && self.is_loaded(round, offset)
+            && self.load_or_wait(round, offset)
         {
             let Some(stored) = self.deliverable(round, offset, message)? else { continue };
             bytes += stored.record.memory_bytes();
