@@ -43,7 +43,11 @@ pub(crate) async fn verify(location: &str, context: &Context) -> Result<(), CliE
         let verdict = if found.sound {
             "no damage".to_owned()
         } else {
-            format!("damaged backups: {:?}; {advice}", found.damaged)
+            format!(
+                "damaged backups: {:?}; {advice}; a file may be sound if the store denied access or \
+                 did not answer, so keep it and verify again",
+                found.damaged
+            )
         };
         let backups = found.backups.iter().map(Summary::to_string);
         let warnings = found.warnings.iter().map(|text| format!("warning: {text}"));
