@@ -39,6 +39,8 @@ pub mod fuzz;
 mod journal;
 mod limits;
 mod log;
+mod mappings;
+mod memory;
 mod meta;
 #[cfg(any(test, feature = "model"))]
 pub mod model;
@@ -62,6 +64,7 @@ pub use frame::{Frame, FrameHeader, FrameKind, NewFrame, PayloadSum};
 pub use journal::{Added, Batch, Journal, JournalContent, JournalError, JournalOwner};
 pub use limits::{CANONICAL_HEADER_BYTES, FRAME_OVERHEAD_BYTES, JOURNAL_BYTES, STATE_BYTES_MAX};
 pub use log::{Fate, Import, Log, Rewrite};
+pub use memory::{Counted, LogMemory, LogMemoryLimits, Share};
 pub use options::{LogIdentity, LogOptions};
 pub use report::{DamagedRange, Recovery, TornTail};
 pub use segment::SegmentInfo;

@@ -29,6 +29,22 @@ pub(crate) const TAIL_CACHE_BYTES: u64 = 8 << 20;
 /// Written frames in the tail cache. A reader that is further behind gets many with one `pread`.
 pub(crate) const TAIL_CACHE_FRAMES: usize = 256;
 
+/// A log keeps this much of its tail cache while the node's is full: enough for a few small frames.
+pub(crate) const TAIL_BYTES_KEPT: u64 = 16 << 10;
+
+/// An active segment keeps half to all of this many sparse entries while the node's memory for them
+/// is full. A search then passes about a 500th of the segment.
+pub(crate) const INDEX_ENTRIES_KEPT: usize = 1_024;
+
+/// Mapped segments and index files of a node: an eighth of Linux's default `vm.max_map_count`.
+pub(crate) const MAPPINGS_MAX: u64 = 8_192;
+
+/// The size of a page table, with pages of 4 KiB.
+pub(crate) const PAGE_TABLE_BYTES: u64 = 4 << 10;
+
+/// The mapped bytes that one page table covers.
+pub(crate) const PAGE_TABLE_SPAN_BYTES: u64 = 2 << 20;
+
 /// Maximum number of appended but unsynced bytes. Recovery treats a longer invalid tail as
 /// corruption. It holds the largest message between nodes.
 pub(crate) const INFLIGHT_BYTES_MAX: u64 = 72 << 20;

@@ -12,6 +12,7 @@ mod rewrite;
 mod sync;
 mod trim;
 mod truncate;
+mod usage;
 
 use std::collections::VecDeque;
 use std::io;
@@ -27,6 +28,7 @@ pub use self::import::Import;
 use self::journaled::Journaled;
 pub(crate) use self::journaled::{Mark, Refusal};
 pub use self::rewrite::{Fate, Rewrite};
+use self::usage::Usage;
 use crate::boundary::Boundary;
 use crate::error::LogError;
 use crate::meta::MetaFile;
@@ -83,6 +85,7 @@ struct State {
     segments: VecDeque<Segment>,
     end: Boundary,
     cache: TailCache,
+    usage: Usage,
     /// The end of the frames that are synced in their segments.
     durable_end: LogIndex,
     journaled: Journaled,
@@ -250,8 +253,7 @@ impl Log {
     /// The number of appended bytes that are not synced in their segments.
     #[must_use]
     pub fn unsynced_bytes(&self) -> u64 {
-        let state = self.state();
-        state.appended_bytes.saturating_sub(state.synced_bytes)
+        self.state().unsynced_bytes()
     }
 
     /// Whether any synced frames are known to be damaged or lost.
@@ -302,6 +304,7 @@ impl Log {
         let written_end = state.written_end;
         state.cache.set_bytes_max(options.tail_cache_bytes, written_end);
         state.options = options;
+        state.fit_memory();
     }
 
     /// Limits how many bytes of its latest frames the log may keep in memory, if that is less than
@@ -311,6 +314,7 @@ impl Log {
         let mut state = self.state();
         let written_end = state.written_end;
         state.cache.set_bytes_share(bytes, written_end);
+        state.fit_memory();
     }
 
     /// Ages the tail cache; call it periodically. After two calls, the newest frame may be evicted.
@@ -318,6 +322,7 @@ impl Log {
         let mut state = self.state();
         let written_end = state.written_end;
         state.cache.age(written_end);
+        state.fit_memory();
     }
 
     /// Frees everything that only improves performance: cached frames, open files, mappings and
@@ -336,6 +341,7 @@ impl Log {
             let written_end = state.written_end;
             state.cache.trim(written_end);
         }
+        state.fit_memory();
         for segment in state.segments.iter().filter(|segment| segment.dirty.is_none()) {
             segment.file.shed();
         }

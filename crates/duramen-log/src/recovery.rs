@@ -123,7 +123,7 @@ impl Recover<'_> {
         let Some(id) = piece.id else { return Ok(()) };
         let (target, bytes) = (Target::Index(last), piece.summary.bytes);
         let known = seek(&piece.summary.sparse, target)
-            .map_or_else(|| piece.file.seek(id, target, bytes), Ok);
+            .map_or_else(|| piece.file.seek(id, target, bytes, None), Ok);
         let mut position = known.map_err(OpenError::io("read a segment"))?;
         let file = piece.file.file().map_err(OpenError::io("read a segment"))?;
         let mut window = Window::of_file(file, bytes, HEADER_CHUNK_BYTES);

@@ -11,14 +11,14 @@ use duramen_env::{Disk, DiskFile, OpenMode, PooledFile};
 use duramen_types::{LogIndex, Offset, Term, Timestamp};
 
 use crate::boundary::Boundary;
-use crate::checked::Checked;
 use crate::error::FrameFault;
 use crate::format::index::{self, INDEX_HEAD_BYTES, IndexHead};
 use crate::format::segment::SEGMENT_HEAD_BYTES;
 use crate::frame::FrameHeader;
 use crate::limits::HEADER_CHUNK_BYTES;
+use crate::mappings::{Mapping, MappingPool, PooledMapping};
 use crate::segment_id::SegmentId;
-use crate::sparse::{SparseEntry, SparseIndex, Target};
+use crate::sparse::{self, SparseEntry, Target};
 use crate::window::Window;
 
 /// A description of a segment for retention.
@@ -223,9 +223,16 @@ pub(crate) struct SegmentFile {
 
 #[derive(Debug, Default)]
 struct Held {
-    map: Option<Bytes>,
-    checked: Arc<Checked>,
-    sparse: Option<Arc<SparseIndex>>,
+    map: Option<PooledMapping>,
+    sparse: Option<SparseIndex>,
+}
+
+/// The sparse entries of a sealed segment.
+#[derive(Debug)]
+enum SparseIndex {
+    Mapped(PooledMapping),
+    /// Replaces a damaged index file.
+    Rebuilt(Vec<SparseEntry>),
 }
 
 impl SegmentFile {
@@ -302,32 +309,27 @@ impl SegmentFile {
         if is_supported { file.map(Some) } else { Ok(None) }
     }
 
-    /// Maps the first `len` bytes, and returns them with their verified ranges. The caller
-    /// guarantees that the segment is sealed at this length and completely committed, so that these
-    /// bytes never change.
-    pub(crate) fn map(&self, len: u64) -> io::Result<(Bytes, Arc<Checked>)> {
-        {
-            let held = self.held();
-            if let Some(map) = &held.map {
-                return Ok((map.clone(), Arc::clone(&held.checked)));
-            }
+    /// Maps the first `len` bytes, if the pool has room. The caller guarantees that the segment is
+    /// sealed at this length and completely committed, so that these bytes never change.
+    pub(crate) fn map(&self, len: u64, pool: &Arc<MappingPool>) -> io::Result<Option<Mapping>> {
+        if let Some(mapping) = self.mapping() {
+            return Ok(Some(mapping));
         }
-        let map = self.file()?.map(len)?;
+        let Some(pooled) = pool.keep(self.file()?.map(len)?) else { return Ok(None) };
         let mut held = self.held();
         // The mapping stays valid without the file descriptor.
         self.file.close();
-        held.map = Some(map.clone());
-        Ok((map, Arc::clone(&held.checked)))
+        Ok(held.map.insert(pooled).get())
+    }
+
+    fn mapping(&self) -> Option<Mapping> {
+        self.held().map.as_ref()?.get()
     }
 
     /// Whether the first `len` bytes are mapped and all of their frames were verified recently.
     pub(crate) fn is_known_sound(&self, len: u64, now: Duration) -> bool {
-        let checked = {
-            let held = self.held();
-            held.map.is_some().then(|| Arc::clone(&held.checked))
-        };
         let frames = SEGMENT_HEAD_BYTES as u64..len;
-        checked.is_some_and(|checked| checked.covers(&frames, now))
+        self.mapping().is_some_and(|mapping| mapping.checked.covers(&frames, now))
     }
 
     /// Releases the file descriptor, the mapping and the index.
@@ -338,21 +340,35 @@ impl SegmentFile {
 
     /// Returns the position for starting a search in a sealed segment with an index file. If the
     /// index is damaged, it is rebuilt from the first `len` bytes of the segment.
-    pub(crate) fn seek(&self, id: SegmentId, target: Target, len: u64) -> io::Result<u64> {
-        let known = self.held().sparse.clone();
-        let sparse = match known {
-            Some(sparse) => sparse,
-            None => {
-                let sparse = match self.load_sparse(id) {
-                    Some(bytes) => SparseIndex::Mapped(bytes),
-                    None => SparseIndex::Owned(self.rebuild_sparse(len)?),
-                };
-                let sparse = Arc::new(sparse);
-                self.held().sparse = Some(Arc::clone(&sparse));
-                sparse
+    /// Without a pool, the index file does not stay mapped.
+    pub(crate) fn seek(
+        &self,
+        id: SegmentId,
+        target: Target,
+        len: u64,
+        pool: Option<&Arc<MappingPool>>,
+    ) -> io::Result<u64> {
+        let first = SEGMENT_HEAD_BYTES as u64;
+        let mapping = match &self.held().sparse {
+            Some(SparseIndex::Rebuilt(entries)) => {
+                return Ok(sparse::seek(entries, target).unwrap_or(first));
             }
+            Some(SparseIndex::Mapped(pooled)) => pooled.get(),
+            None => None,
         };
-        Ok(sparse.seek(target).unwrap_or(SEGMENT_HEAD_BYTES as u64))
+        let position;
+        if let Some(mapping) = mapping {
+            position = sparse::seek_encoded(&mapping.bytes, target);
+        } else if let Some(entries) = self.load_sparse(id) {
+            position = sparse::seek_encoded(&entries, target);
+            let pooled = pool.and_then(|pool| pool.keep(entries));
+            self.held().sparse = pooled.map(SparseIndex::Mapped);
+        } else {
+            let entries = self.rebuild_sparse(len)?;
+            position = sparse::seek(&entries, target);
+            self.held().sparse = Some(SparseIndex::Rebuilt(entries));
+        }
+        Ok(position.unwrap_or(first))
     }
 
     /// Reads the head of the index file if it is valid.

@@ -1,7 +1,6 @@
 //! The sparse index of a segment, which provides start positions for finding an index, offset or
 //! timestamp.
 
-use bytes::Bytes;
 use duramen_types::{LogIndex, Offset, Term, Timestamp};
 
 use crate::format::index;
@@ -49,30 +48,22 @@ impl Target {
     }
 }
 
-/// The sparse entries of a sealed segment, in order.
-#[derive(Debug)]
-pub(crate) enum SparseIndex {
-    /// In memory.
-    Owned(Vec<SparseEntry>),
-    /// Encoded entries of a mapped index file.
-    Mapped(Bytes),
+/// Removes at least about half of the entries, where they are densest. The first one stays.
+pub(crate) fn halve(entries: &mut Vec<SparseEntry>) {
+    let Some(last) = entries.last() else { return };
+    let distance = 2 * last.position / entries.len() as u64 + 1;
+    // Keeps the first entry of each stretch of this length.
+    entries.dedup_by_key(|entry| entry.position / distance);
+    entries.shrink_to_fit();
 }
 
-impl SparseIndex {
-    /// Returns the position at which to start the search. The target cannot be before it. `None` if
-    /// there are no entries.
-    pub(crate) fn seek(&self, target: Target) -> Option<u64> {
-        match self {
-            Self::Owned(entries) => seek(entries, target),
-            Self::Mapped(bytes) => {
-                let count = bytes.len() / index::ENTRY_BYTES;
-                search(count, |at| index::decode_entry(bytes, at), target)
-            }
-        }
-    }
+/// Like [`seek`], over the encoded entries of an index file.
+pub(crate) fn seek_encoded(entries: &[u8], target: Target) -> Option<u64> {
+    search(entries.len() / index::ENTRY_BYTES, |at| index::decode_entry(entries, at), target)
 }
 
-/// [`SparseIndex::seek`] over entries in memory.
+/// Returns the position at which to start the search. The target cannot be before it. `None` if
+/// there are no entries.
 pub(crate) fn seek(entries: &[SparseEntry], target: Target) -> Option<u64> {
     search(entries.len(), |at| entries.get(at).copied(), target)
 }

@@ -17,7 +17,7 @@ pub(crate) struct TailCache {
     frames: VecDeque<Frame>,
     bytes: u64,
     bytes_max: u64,
-    /// This log's share of the process-wide cache, if it is smaller than `bytes_max`.
+    /// This log's share of the node's cache, if it is smaller than `bytes_max`.
     bytes_share: u64,
     /// For how many more calls of [`age`](Self::age) the newest frame is kept, regardless of the
     /// share.
@@ -68,6 +68,19 @@ impl TailCache {
         }
     }
 
+    /// Evicts the oldest frame if it lies before an index. Returns whether it did.
+    pub(crate) fn evict_oldest(&mut self, end: LogIndex) -> bool {
+        let Some(frame) = self.frames.pop_front_if(|frame| frame.header.index < end) else {
+            return false;
+        };
+        self.bytes -= frame.header.frame_bytes();
+        true
+    }
+
+    pub(crate) const fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
     /// Returns the frames from an index on, or `None` if the first one is not in the cache.
     pub(crate) fn starting_at(&self, index: LogIndex) -> Option<impl Iterator<Item = &Frame>> {
         let first = self.frames.front()?.header.index;
@@ -104,9 +117,7 @@ impl TailCache {
 
     /// Removes the frames before an index. They must be in their files.
     pub(crate) fn trim(&mut self, first: LogIndex) {
-        while let Some(frame) = self.frames.pop_front_if(|frame| frame.header.index < first) {
-            self.bytes -= frame.header.frame_bytes();
-        }
+        while self.evict_oldest(first) {}
     }
 
     /// Removes all frames and frees the memory.

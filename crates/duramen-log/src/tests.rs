@@ -8,6 +8,7 @@ mod faults;
 mod gaps;
 mod golden;
 mod journal;
+mod memory;
 mod model;
 mod reads;
 mod rewrite;

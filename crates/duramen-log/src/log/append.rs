@@ -11,6 +11,7 @@ use bytes::Bytes;
 use duramen_env::planted::{Planted, is_planted};
 use duramen_types::{LogIndex, Timestamp};
 
+use super::usage::Role;
 use super::{Log, State, lock};
 use crate::boundary::Boundary;
 use crate::error::{FrameFault, LogError};
@@ -95,7 +96,7 @@ impl Log {
     /// [`LogError::NotNext`], [`LogError::BadFrame`], [`LogError::TooLarge`], [`LogError::EndLost`]
     /// and [`LogError::Full`] have no side effects. Any other error poisons the log.
     pub fn append(&self, frames: &[NewFrame]) -> Result<Vec<FrameHeader>, LogError> {
-        self.append_with(frames, |end, frame: &NewFrame| {
+        self.append_with(Role::Leader, frames, |end, frame: &NewFrame| {
             expect_next(end, frame.index)?;
             let header = end.stamp(frame, crc32fast::hash(&frame.payload));
             let bad = |fault| LogError::BadFrame { index: frame.index, fault };
@@ -115,7 +116,7 @@ impl Log {
     /// [`LogError::Diverged`] if the base offset, order, payload checksum or chain hash is wrong.
     /// In this case, nothing is appended. Otherwise the same as [`Log::append`].
     pub fn append_canonical(&self, frames: &[Frame]) -> Result<(), LogError> {
-        self.append_with(frames, |end, frame: &Frame| {
+        self.append_with(Role::Follower, frames, |end, frame: &Frame| {
             let header = frame.header;
             expect_next(end, header.index)?;
             let diverged = |fault| LogError::Diverged { index: header.index, fault };
@@ -130,6 +131,7 @@ impl Log {
 
     fn append_with<F: HasPayload>(
         &self,
+        role: Role,
         frames: &[F],
         head: impl Fn(&Boundary, &F) -> Result<FrameHeader, LogError>,
     ) -> Result<Vec<FrameHeader>, LogError> {
@@ -148,6 +150,9 @@ impl Log {
             headers.push(header);
         }
         self.publish(&mut writer, &headers, frames, &before);
+        let mut state = self.state();
+        state.usage.set_role(role);
+        state.fit_memory();
         Ok(headers)
     }
 
@@ -158,7 +163,7 @@ impl Log {
     pub fn must_sync_before(&self, frames: usize, payload_bytes: usize) -> bool {
         let bytes = (payload_bytes + frames * (FRAME_OVERHEAD_BYTES + 8)) as u64;
         let state = self.state();
-        let unsynced = state.appended_bytes.saturating_sub(state.synced_bytes);
+        let unsynced = state.unsynced_bytes();
         unsynced > 0 && unsynced.saturating_add(bytes) > state.options.inflight_bytes_max
     }
 

@@ -21,6 +21,10 @@ pub(super) struct Journaled {
     taken_end: LogIndex,
     /// The end of the frames in durable batches.
     pub(super) durable_end: LogIndex,
+    /// The log's count of appended bytes when the last batch took its frames.
+    taken_bytes: u64,
+    /// The same for the last durable batch.
+    pub(super) durable_bytes: u64,
     /// Whether a truncation is about to begin the next generation.
     is_paused: bool,
 }
@@ -52,7 +56,7 @@ impl State {
     /// Returns the first frame that neither a segment nor the journal has made durable, and the
     /// length of the records from there on. Returns `None` if they should go to the segment.
     fn journal_share(&self) -> Option<(LogIndex, usize)> {
-        let unsynced = self.appended_bytes.saturating_sub(self.synced_bytes);
+        let unsynced = self.unsynced_bytes();
         let unsynced_max = JOURNAL_LOG_BYTES.min(self.options.inflight_bytes_max / 4);
         // A full segment needs its sync, so that it gets its index and can be compacted.
         let mut latest = self.segments.iter().rev().take(2);
@@ -120,6 +124,7 @@ impl Log {
             put_record(out, &Record { replica, generation, synced_end: state.durable_end, frame });
         }
         state.journaled.taken_end = state.end.index;
+        state.journaled.taken_bytes = state.appended_bytes;
         Ok((from, Mark { generation, end: state.end.index }))
     }
 
@@ -128,6 +133,8 @@ impl Log {
         let mut state = self.state();
         if state.generation == generation {
             state.journaled.durable_end = end;
+            state.journaled.durable_bytes = state.journaled.taken_bytes;
+            state.fit_memory();
         }
     }
 
@@ -178,7 +185,14 @@ impl Log {
         self.append_canonical(missing)?;
         let mut state = self.state();
         let end = state.end.index;
-        state.journaled = Journaled { taken_end: end, durable_end: end, is_paused: false };
+        state.journaled = Journaled {
+            taken_end: end,
+            durable_end: end,
+            taken_bytes: state.appended_bytes,
+            durable_bytes: state.appended_bytes,
+            is_paused: false,
+        };
+        state.fit_memory();
         Ok(())
     }
 

@@ -10,6 +10,7 @@ use duramen_types::LogIndex;
 
 use super::append::Writer;
 use super::import::adopt;
+use super::usage::Usage;
 use super::{Journaled, Log, State, lock};
 use crate::boundary::Boundary;
 use crate::error::{OpenError, is_full};
@@ -163,6 +164,7 @@ impl Place<'_> {
             segments,
             end,
             cache: TailCache::new(self.options.tail_cache_bytes),
+            usage: Usage::new(Arc::default()),
             generation: meta.record().generation,
             damaged: report.damaged,
             end_lost: report.end_lost,

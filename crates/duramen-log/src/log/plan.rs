@@ -11,6 +11,7 @@ use super::State;
 use crate::error::{FrameFault, LogError};
 use crate::format::frame::Envelope;
 use crate::frame::FrameHeader;
+use crate::memory::LogMemory;
 use crate::report::DamagedRange;
 use crate::segment::{Segment, SegmentFile};
 use crate::segment_id::SegmentId;
@@ -20,6 +21,7 @@ use crate::window::Window;
 /// The information that a reader needs about a segment.
 pub(super) struct Plan {
     file: Arc<SegmentFile>,
+    memory: Arc<LogMemory>,
     id: SegmentId,
     first_index: LogIndex,
     segment_end: LogIndex,
@@ -70,6 +72,7 @@ impl State {
         let summary = &segment.summary;
         Plan {
             file: Arc::clone(&segment.file),
+            memory: Arc::clone(&self.usage.memory),
             id: segment.id,
             first_index: summary.base.index,
             segment_end: summary.end.index,
@@ -133,11 +136,12 @@ impl Plan {
     /// `chunk` bytes. If `now` is set, recently verified payloads are not verified again.
     pub(super) fn window(&self, chunk: usize, now: Option<Duration>) -> Result<Window, Fault> {
         if self.may_map {
-            match self.file.map(self.bytes) {
-                Ok((map, checked)) => {
-                    let checked = now.map(|now| (checked, now));
-                    return Ok(Window::of_map(map, checked));
+            match self.file.map(self.bytes, &self.memory.mapped_segments) {
+                Ok(Some(mapping)) => {
+                    let checked = now.map(|now| (mapping.checked, now));
+                    return Ok(Window::of_map(mapping.bytes, checked));
                 }
+                Ok(None) => {}
                 Err(error) => {
                     tracing::debug!(%error, "could not map a segment; reading it")
                 }
@@ -154,9 +158,10 @@ impl Plan {
 
     /// Returns the position at which the search starts.
     pub(super) fn begin(&self) -> Result<u64, Fault> {
+        let pool = Some(&self.memory.mapped_indexes);
         match self.from {
             Some(from) => Ok(from),
-            None => self.file.seek(self.id, self.target, self.bytes).map_err(Fault::Io),
+            None => self.file.seek(self.id, self.target, self.bytes, pool).map_err(Fault::Io),
         }
     }
 

@@ -253,6 +253,7 @@ impl Rewrite {
             let mut state = log.state();
             // A new replica must not receive records from memory that the file no longer has.
             state.cache.trim(segment.summary.end.index);
+            state.fit_memory();
             let damaged = state.segments.drain(place.clone()).any(|segment| segment.damaged);
             state.segments.insert(place.start, Segment { damaged, ..segment });
             state.generation

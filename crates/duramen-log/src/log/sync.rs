@@ -141,6 +141,7 @@ impl Log {
         }
         state.durable_end = state.durable_end.max(capture.end);
         state.synced_bytes = state.synced_bytes.max(capture.appended_bytes);
+        state.fit_memory();
         state.durable_end
     }
 

@@ -208,6 +208,7 @@ impl Log {
         state.end_lost = None;
         state.settled_end = LogIndex::ZERO;
         state.cache.clear();
+        state.fit_memory();
         (state.start, state.replay) = (start, None);
         obsolete
     }

@@ -184,6 +184,7 @@ impl State {
         self.journaled = Journaled::default();
         self.written_end = self.written_end.min(end);
         self.cache.cut(end);
+        self.fit_memory();
         self.damaged.retain(|range| range.first < end);
         for range in &mut self.damaged {
             *range = DamagedRange { last: range.last.min(end.saturating_sub(1)), ..*range };

@@ -111,6 +111,21 @@ fn one_sync_makes_a_hundred_logs_durable() {
 }
 
 #[test]
+fn frames_in_the_journal_do_not_hold_back_the_node() {
+    let node = Node::new(1, 4 << 20);
+    let log = &node.logs[0];
+    append(log, 0..3, 1).unwrap();
+    let mut batch = node.journal.begin().unwrap();
+    assert_eq!(batch.add(log), Added::Taken);
+    let later = log.append(&[data(3, 1)]).unwrap()[0];
+    assert_eq!(log.memory().proposed.used(), log.unsynced_bytes());
+    batch.commit().unwrap();
+    assert_eq!(log.memory().proposed.used(), later.frame_bytes());
+    node.commit([0]);
+    assert_eq!(log.memory().proposed.used(), 0);
+}
+
+#[test]
 fn large_appends_and_full_segments_are_left_to_their_logs() {
     let node = Node::new(3, 4 << 20);
     node.logs[0].append(&[data_of(0, 1, JOURNAL_APPEND_BYTES)]).unwrap();

@@ -122,6 +122,7 @@ impl Run {
 
     fn reopen(&mut self) -> crate::Recovery {
         let (log, recovery) = self.world.open();
+        log.set_memory(super::memory::small_memory());
         self.log = log;
         self.model = self.model.check(&self.log, &recovery).unwrap();
         recovery
