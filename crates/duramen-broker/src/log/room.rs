@@ -14,7 +14,7 @@ use crate::limits;
 
 impl Log {
     /// Waits until the queue of a partition has room for a request, or until the deadline. Returns
-    /// immediately if this node has no replica of the partition.
+    /// immediately if this node does not lead the partition.
     ///
     /// The result is the duration of the wait. The request needs it as its `refused_for` to use
     /// the room.
@@ -30,7 +30,7 @@ impl Log {
         while Instant::now() < deadline {
             let found = self.gate.local().and_then(|local| {
                 let found = local.find_for_clients(name, id, partition)?;
-                Ok(local.replicas.get(found.id))
+                Ok(local.replicas.get(found.id).filter(|it| it.group.status().is_leader))
             });
             let Ok(Some(handle)) = found else { break };
             // The usable reserve grows with the duration of the wait.
