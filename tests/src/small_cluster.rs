@@ -209,6 +209,7 @@ pub(crate) fn options(node: u64, disk_reserve_bytes: u64) -> StartOptions {
             files_max: usize::MAX,
             security: duramen_broker::SecurityOptions::default(),
             snapshot_entries: None,
+            memory: duramen_broker::MemoryBudget::default(),
             journal_bytes: Some(256 << 10),
         },
         groups: GroupOptions {

@@ -56,7 +56,7 @@ pub use cold::{TierError, VerifiedTier, verify_tier};
 pub use deletion::{Confirmed, Deletion};
 pub use duramen_metadata::{ExternalAddresses, SCHEMAS_TOPIC};
 pub use duramen_node::{
-    Founder, Identity, IdentityError, NodeError, NodeOptions, Phase, SecurityOptions,
+    Founder, Identity, IdentityError, MemoryBudget, NodeError, NodeOptions, Phase, SecurityOptions,
 };
 pub use duramen_proto::v1::ErrorCode;
 pub use duramen_raft::tier::List as TierList;

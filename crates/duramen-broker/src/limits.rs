@@ -38,11 +38,6 @@ pub const PARTITION_BYTES_MAX: usize = 64 << 20;
 /// always get in first, and others would wait forever.
 pub const PARTITION_BYTES_RESERVED: usize = 32 << 20;
 
-/// Bytes of batches that may be waiting or in flight in all partitions of a node. One partition can
-/// use its whole limit, and thousands of producers are served in turn.
-pub const NODE_QUEUE_BYTES_MAX: usize = 256 << 20;
-const _: () = assert!(NODE_QUEUE_BYTES_MAX / 2 >= PARTITION_BYTES_MAX + PARTITION_BYTES_RESERVED);
-
 /// A producer that has been rejected for this long may use half of the reserve. The usable part
 /// approaches the whole reserve with time.
 pub const REFUSED_HALF: Duration = Duration::from_secs(2);
@@ -221,9 +216,6 @@ pub const WAIT_SLICE: Duration = Duration::from_secs(1);
 
 /// Calls that a partition's dispatcher holds. As many again may wait for their turn.
 pub const DISPATCHER_CALLS_MAX: usize = 16_384;
-
-/// Bytes of settlements that wait for the dispatchers of a node.
-pub const DISPATCHER_BYTES_MAX: usize = 64 << 20;
 
 /// Partitions that one call about a queue asks at the same time.
 pub const PARTITIONS_IN_PARALLEL: usize = 128;

@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use duramen_raft::RaftGroup;
 
-use self::fetch::ReadsAhead;
+use self::fetch::{DiskReads, ReadsAhead};
 use self::latencies::Latencies;
 use self::partition::{NodeWrites, WriteQueue};
 use self::produce::checks::Checks;
@@ -43,6 +43,7 @@ pub struct Log {
     pub(crate) producer_ids: ProducerIds,
     /// How long acknowledged requests have taken.
     pub(crate) latencies: Arc<Latencies>,
+    disk_reads: DiskReads,
     reads_ahead: Arc<ReadsAhead>,
     idle_producers: IdleProducers,
     writes: NodeWrites,
@@ -58,6 +59,7 @@ impl Log {
             timestamp_searches: Arc::new(slots()),
             producer_ids: ProducerIds::default(),
             latencies: Arc::default(),
+            disk_reads: DiskReads::new(gate.env.tasks.clone()),
             reads_ahead: Arc::default(),
             idle_producers: IdleProducers::default(),
             writes: NodeWrites::default(),

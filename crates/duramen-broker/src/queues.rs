@@ -66,10 +66,10 @@ impl Queues {
     pub(crate) fn new(gate: Arc<Gate>, log: Arc<Log>, topics: Arc<Topics>) -> Self {
         let rounds = ComputeSlots::new(gate.env.tasks.clone(), limits::ROUNDS_IN_PARALLEL);
         Self {
+            shared: Arc::new(NodeQueues::new(gate.options.memory)),
             gate,
             log,
             topics,
-            shared: Arc::default(),
             in_memory: Arc::default(),
             history: Arc::default(),
             rounds: Arc::new(rounds),

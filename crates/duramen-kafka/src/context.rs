@@ -104,6 +104,7 @@ impl Context {
                 files_max: usize::MAX,
                 security: duramen_broker::SecurityOptions { mode, ..Default::default() },
                 snapshot_entries: None,
+                memory: duramen_broker::MemoryBudget::default(),
                 journal_bytes: None,
             },
             groups: GroupOptions {

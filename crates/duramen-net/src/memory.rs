@@ -27,7 +27,7 @@ use tokio::time::Instant;
 
 use crate::limits::{
     CALLS_MAX, CLIENT_BYTES_MAX, CONNECTION_BYTES_MAX, SHORT_RESPONSE_BYTES, STALLED_AFTER,
-    STALLED_BYTES, TRANSFER_RATE_MIN, UNCOUNTED_BYTES,
+    STALLED_BYTES, TRANSFER_RATE_MIN, UNCOUNTED_BYTES, UNREAD_BYTES,
 };
 
 /// The sizes of a [`ClientMemory`].
@@ -37,11 +37,17 @@ pub struct MemoryLimits {
     pub node_bytes: usize,
     /// The share of one connection, unless a single message is larger.
     pub connection_bytes: usize,
+    /// The n-th oldest HTTP/2 connection may send 1/n of this before the node reads it.
+    pub unread_bytes: usize,
 }
 
 impl Default for MemoryLimits {
     fn default() -> Self {
-        Self { node_bytes: CLIENT_BYTES_MAX, connection_bytes: CONNECTION_BYTES_MAX }
+        Self {
+            node_bytes: CLIENT_BYTES_MAX,
+            connection_bytes: CONNECTION_BYTES_MAX,
+            unread_bytes: UNREAD_BYTES,
+        }
     }
 }
 
@@ -49,6 +55,7 @@ impl Default for MemoryLimits {
 pub struct ClientMemory {
     bytes_max: usize,
     connection_bytes: usize,
+    pub(crate) unread_bytes: usize,
     state: Mutex<State>,
     /// Notifies connections that hold nothing and wait for memory.
     freed: Notify,
@@ -110,12 +117,13 @@ impl ClientMemory {
     /// Creates a budget with limits for the node and for each connection.
     #[must_use]
     pub fn with_limits(limits: MemoryLimits) -> Arc<Self> {
-        let MemoryLimits { node_bytes: bytes_max, connection_bytes } = limits;
+        let MemoryLimits { node_bytes: bytes_max, connection_bytes, unread_bytes } = limits;
         let (connections, looked_at) = (BTreeMap::new(), Instant::now());
         let state = State { held: 0, requests: 0, calls: 0, next_id: 0, connections, looked_at };
         Arc::new(Self {
             bytes_max,
             connection_bytes,
+            unread_bytes,
             state: Mutex::new(state),
             freed: Notify::new(),
         })

@@ -69,7 +69,10 @@ fn serve_boxed(
         while let Some(admitted) = incoming.next(&mut shutdown).await {
             let Admitted { connection, peer, side, mut stopping, others, until_call } = admitted;
             let account = options.memory.as_ref().map(Account::open);
-            let window = account.as_ref().map_or(Window::NODE, |_| Window::of_client(others));
+            let window = match &options.memory {
+                Some(memory) => Window::of_client(memory.unread_bytes, others),
+                None => Window::NODE,
+            };
             let (acceptor, routes, own_tasks) =
                 (options.acceptor.clone(), routes.clone(), tasks.clone());
             let accepted = Box::new(Accepted::new(connection));
@@ -108,9 +111,9 @@ impl Window {
     };
 
     /// The window of a client's connection, if there are this many others.
-    fn of_client(others: usize) -> Self {
+    fn of_client(unread_bytes: usize, others: usize) -> Self {
         let (min, max) = (limits::CLIENT_WINDOW_BYTES_MIN, limits::CLIENT_WINDOW_BYTES_MAX);
-        let share = (limits::UNREAD_BYTES / (others + 1)).clamp(min, max);
+        let share = (unread_bytes / (others + 1)).clamp(min, max);
         let connection = u32::try_from(share).unwrap_or(u32::MAX);
         Self { frame: connection / 2, stream: connection, connection }
     }
@@ -224,16 +227,17 @@ mod tests {
 
     #[test]
     fn unread_data_of_many_connections_is_bounded() {
+        let window = |others| Window::of_client(limits::UNREAD_BYTES, others);
         let windows = |connections: usize| -> usize {
-            (0..connections).map(|others| Window::of_client(others).connection as usize).sum()
+            (0..connections).map(|others| window(others).connection as usize).sum()
         };
-        assert_eq!(Window::of_client(0).connection as usize, limits::CLIENT_WINDOW_BYTES_MAX);
-        assert_eq!(Window::of_client(0).frame, limits::FRAME_BYTES_MAX);
+        assert_eq!(window(0).connection as usize, limits::CLIENT_WINDOW_BYTES_MAX);
+        assert_eq!(window(0).frame, limits::FRAME_BYTES_MAX);
         assert!(windows(1_000) <= 5 * limits::UNREAD_BYTES + limits::UNREAD_BYTES / 4);
         let more = windows(10_000) - windows(1_000);
         assert!(more <= 9_000 * limits::CLIENT_WINDOW_BYTES_MIN + limits::UNREAD_BYTES);
         // HTTP/2 has no smaller frames.
-        assert!(Window::of_client(usize::MAX - 1).frame >= 16 << 10);
+        assert!(window(usize::MAX - 1).frame >= 16 << 10);
     }
 
     #[test]

@@ -14,6 +14,7 @@ mod leadership;
 mod lifecycle;
 pub mod limits;
 mod local_node;
+mod memory;
 mod metadata;
 pub mod metrics;
 mod options;
@@ -39,6 +40,7 @@ pub use local_node::scan::{Scan, Scanned};
 pub use local_node::{
     LocalNode, RESTORED_SEGMENT_BYTES, is_restored_through_tier, metadata_log, partition_log,
 };
+pub use memory::MemoryBudget;
 pub use metadata::{MetadataCopy, MetadataError, MetadataWriter};
 pub use options::{NodeOptions, SecurityOptions};
 pub use services::{NewReplica, Services};

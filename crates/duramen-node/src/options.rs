@@ -7,6 +7,8 @@ use duramen_metadata::ExternalAddresses;
 use duramen_net::{Acceptor, MemoryLimits};
 use duramen_types::{FeatureLevel, NodeId};
 
+use crate::MemoryBudget;
+
 /// The options of a node.
 #[derive(Clone, Debug)]
 pub struct NodeOptions {
@@ -37,12 +39,14 @@ pub struct NodeOptions {
     pub disk_reserve_bytes: u64,
     /// Bytes per second that the balancer moves on average; with 0 it moves only leaders.
     pub balance_bytes_per_second: u64,
+    /// The memory that the node may use.
+    pub memory: MemoryBudget,
     /// Number of files that the process may open.
     pub files_max: usize,
     /// Entries after which the state of the metadata, or of an internal partition, is written as a
     /// snapshot; `None` for the default.
     pub snapshot_entries: Option<u64>,
-    /// The size of the journal in bytes; `None` for the default.
+    /// The size of the journal in bytes; `None` for its share of the memory.
     pub journal_bytes: Option<u64>,
     /// Encryption and authentication.
     pub security: SecurityOptions,

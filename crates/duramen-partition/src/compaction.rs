@@ -120,7 +120,7 @@ impl<R: ReplicatedLog> Partition<'_, R> {
 
     /// Starts the next round of a committed plan. Returns `None` if there is nothing to do, or if
     /// the segments are not completely committed yet. `save` must store the progress durably.
-    /// Blocks.
+    /// `memory_bytes` limits the round's table of keys. Blocks.
     ///
     /// # Errors
     /// [`CompactionError`].
@@ -129,6 +129,7 @@ impl<R: ReplicatedLog> Partition<'_, R> {
         plan: CompactionPlan,
         done: Compacted,
         may_merge: bool,
+        memory_bytes: usize,
         save: impl Fn(Compacted) -> io::Result<()> + Send + 'static,
     ) -> Result<Option<CompactionRound>, CompactionError> {
         let mut secret = [0; 16];
@@ -143,7 +144,7 @@ impl<R: ReplicatedLog> Partition<'_, R> {
             plan,
             done,
             secret,
-            keys_max: limits::COMPACTION_KEYS_MAX,
+            keys_max: limits::COMPACTION_KEYS_MAX.min(memory_bytes / keys::KEY_BYTES),
             may_merge,
             read_aborted,
         };

@@ -5,12 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_types::{LedgerEntry, LedgerId, MetadataIndex, Offset, TopicPartition};
 
+use crate::CacheMemory;
 use crate::call::{Call, Reply, Ticket, WorkerReply};
 use crate::error::{QueueError, ReadError};
 use crate::format::Change;
@@ -87,10 +87,10 @@ struct Queues {
 }
 
 impl Dispatcher {
-    /// Takes over from the previous leader. All leases start again. `cache_bytes` counts the memory
+    /// Takes over from the previous leader. All leases start again. `cache` counts the memory
     /// of opened batches for all dispatchers of a node.
     #[must_use]
-    pub fn new(ledgers: Ledgers, definitions: Definitions, cache_bytes: Arc<AtomicUsize>) -> Self {
+    pub fn new(ledgers: Ledgers, definitions: Definitions, cache: Arc<CacheMemory>) -> Self {
         let (newest, open_messages) = (ledgers.newest(), ledgers.open_messages());
         Self {
             queues: Queues { inherited: ledgers.ledgers, newest, ..Queues::default() },
@@ -99,7 +99,7 @@ impl Dispatcher {
             are_queues_delayed: false,
             postponed: None,
             sender: Sender::new(ledgers.outbox),
-            records: Records::new(cache_bytes),
+            records: Records::new(cache),
             contents: Vec::new(),
             end_offset: Offset::ZERO,
             start_offset: Offset::ZERO,

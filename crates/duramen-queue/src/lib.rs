@@ -21,6 +21,7 @@
 //! ```
 
 mod backup;
+mod cache_memory;
 mod call;
 mod dispatcher;
 mod duplicate_marks;
@@ -50,6 +51,7 @@ pub mod spelling;
 mod tests;
 
 pub use backup::{ExportSource, ExportedPage, ImportTarget, PageError, PageOutline};
+pub use cache_memory::CacheMemory;
 pub use call::{
     Call, Carry, Delivery, DeliveryId, Demand, Extras, Fate, Outcome, Output, Peek, Reply, Series,
     Settled, Settlement, Standing, Take, Taken, Ticket, WorkerReply,

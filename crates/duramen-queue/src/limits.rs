@@ -96,9 +96,6 @@ pub(crate) const PHASE_WORK: usize = 16 << 10;
 /// Comparisons of a header's name that take as long as one unit of that work.
 pub(crate) const COMPARISONS_PER_WORK: usize = 256;
 
-/// Opened batches that all partitions of a node keep for later deliveries.
-pub(crate) const CACHE_BYTES_MAX: usize = 128 << 20;
-
 /// Opened batches are discarded after one to two such intervals without a use.
 pub(crate) const CACHE_INTERVAL: Duration = Duration::from_secs(1);
 

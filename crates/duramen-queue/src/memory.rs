@@ -4,12 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_types::{LedgerEntry, LedgerId, Offset, PartitionId, Timestamp};
 
+use crate::CacheMemory;
 use crate::call::{Call, Ticket};
 use crate::dispatcher::{Decisions, Definitions, Dispatcher};
 use crate::error::ReadError;
@@ -32,8 +32,8 @@ impl MemoryQueue {
 
     /// Creates a queue, which needs [`Self::define`] first. See [`Dispatcher::new`].
     #[must_use]
-    pub fn new(cache_bytes: Arc<AtomicUsize>) -> Self {
-        let dispatcher = Dispatcher::new(Default::default(), Definitions::default(), cache_bytes);
+    pub fn new(cache: Arc<CacheMemory>) -> Self {
+        let dispatcher = Dispatcher::new(Default::default(), Definitions::default(), cache);
         Self { dispatcher, log: Log::default() }
     }
 

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_record::{Batch, PlainRecord, RecordsCursor, split_batches};
 use duramen_types::{LedgerEntry, LedgerId, Offset, Timestamp, TopicPartition};
 
+use crate::CacheMemory;
 use crate::error::ReadError;
 use crate::format::{
     self, Attachment, AttachmentKind, Change, LedgerChange, RouteChange, StoredRecord,
@@ -22,9 +23,6 @@ const CURSOR_INTERVAL: usize = 16;
 
 /// Memory of a cached batch besides its bytes.
 const BATCH_OVERHEAD_BYTES: usize = 512;
-
-/// Memory that a partition may use even if the others have filled the node's cache.
-const CACHE_BYTES_RESERVED: usize = 1 << 20;
 
 /// The result of reading a message's record.
 #[derive(Debug)]
@@ -67,7 +65,7 @@ pub(crate) struct Records {
     entries: BTreeMap<LedgerEntry, Cached<EntryContents>>,
     bytes: usize,
     /// Memory of the caches of all partitions of the node.
-    node_bytes: Arc<AtomicUsize>,
+    memory: Arc<CacheMemory>,
     swept_at: Duration,
     /// Bytes that were read or decompressed in this round.
     pub(crate) loaded_bytes: usize,
@@ -98,13 +96,13 @@ struct OpenBatch {
 }
 
 impl Records {
-    pub(crate) fn new(node_bytes: Arc<AtomicUsize>) -> Self {
+    pub(crate) fn new(memory: Arc<CacheMemory>) -> Self {
         let (batches, entries) = (BTreeMap::new(), BTreeMap::new());
         Self {
             batches,
             entries,
             bytes: 0,
-            node_bytes,
+            memory,
             swept_at: Duration::ZERO,
             loaded_bytes: 0,
             message_bytes_max: limits::MESSAGE_BYTES_MAX,
@@ -221,8 +219,7 @@ impl Records {
     pub(crate) fn make_room(&mut self) {
         // The second sweep discards everything.
         for _ in 0..2 {
-            let is_full = self.node_bytes.load(Ordering::Relaxed) > limits::CACHE_BYTES_MAX;
-            if is_full && self.bytes > CACHE_BYTES_RESERVED {
+            if self.memory.must_shrink(self.bytes) {
                 self.sweep();
             }
         }
@@ -231,19 +228,19 @@ impl Records {
     fn sweep(&mut self) {
         let freed = sweep(&mut self.batches) + sweep(&mut self.entries);
         self.bytes -= freed;
-        self.node_bytes.fetch_sub(freed, Ordering::Relaxed);
+        self.memory.used.fetch_sub(freed, Ordering::Relaxed);
     }
 
     fn charge(&mut self, bytes: usize) {
         self.bytes += bytes;
         self.loaded_bytes += bytes;
-        self.node_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.memory.used.fetch_add(bytes, Ordering::Relaxed);
     }
 }
 
 impl Drop for Records {
     fn drop(&mut self) {
-        self.node_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.memory.used.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 

@@ -1,5 +1,6 @@
 //! One replica of one Raft group, as the rest of the node uses it.
 
+mod append;
 mod candidacy;
 mod clock;
 mod heartbeats;
@@ -267,6 +268,9 @@ impl RaftGroup {
     /// because retention needs it to free some: while space is short, only a part of the records
     /// that fit into memory may wait for the disk.
     pub(crate) fn stores_records(&self) -> bool {
+        if self.log_memory().received.is_exceeded() {
+            return false;
+        }
         match self.condition.borrow().room {
             DiskRoom::Enough => true,
             DiskRoom::Short => !self.is_disk_behind(),

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use duramen_env::panics::{lock, poisoned};
 use duramen_env::{Env, TaskHandle};
-use duramen_log::LogOptions;
+use duramen_log::{LogMemoryLimits, LogOptions};
 use duramen_partition::{Clocks, ClusterTime};
 use duramen_types::{FeatureLevel, NodeId, ReplicaId};
 use futures::StreamExt as _;
@@ -194,6 +194,11 @@ impl RaftHost {
     /// Sets the size of the journal, unless it exists already.
     pub fn set_journal_bytes(&self, bytes: u64) {
         self.journal.set_bytes(bytes);
+    }
+
+    /// Limits the memory that all logs share.
+    pub fn set_memory_limits(&self, limits: LogMemoryLimits) {
+        self.groups.memory.set_limits(limits);
     }
 
     /// The identity of this node.

@@ -105,14 +105,6 @@ pub const LINK_WAIT: Duration = Duration::from_secs(1);
 /// The same for a hibernating group, which has nothing to trim.
 pub const LINK_WAIT_IDLE: Duration = Duration::from_secs(60);
 
-/// Memory for the latest frames of all logs of a node. Followers and readers at the log end are
-/// served from it.
-pub const TAIL_BYTES_MAX: u64 = 256 << 20;
-
-/// The smallest share of this memory that a log gets. Its newest entry may exceed the share for a
-/// moment.
-pub const TAIL_BYTES_MIN: u64 = 128 << 10;
-
 /// A follower refuses an append that it has not stored within this time.
 pub const APPEND_ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 

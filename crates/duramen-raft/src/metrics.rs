@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use duramen_log::LogMemory;
+
 /// Duration of appends in seconds, without the sync.
 pub const APPEND_SECONDS: &str = "duramen_log_append_seconds";
 /// Bytes of appended payloads.
@@ -20,6 +22,10 @@ pub const GROUPS_LED: &str = "duramen_groups_led";
 pub const GROUPS: &str = "duramen_groups";
 /// Number of these groups that hibernate: they are idle and have no timer.
 pub const GROUPS_HIBERNATING: &str = "duramen_groups_hibernating";
+/// Memory of all logs in bytes, by its use.
+pub const LOG_MEMORY_BYTES: &str = "duramen_log_memory_bytes";
+/// Number of mapped segments and index files.
+pub const MAPPINGS: &str = "duramen_mappings";
 /// 1 while this node has stepped aside because it is sick.
 pub const NODE_SICK: &str = "duramen_node_sick";
 /// An estimate of the bytes that this node's replicas have yet to copy.
@@ -29,6 +35,20 @@ pub const COPY_BYTES: &str = "duramen_copy_bytes";
 pub(crate) fn health(is_sick: bool, copy_bytes: u64) {
     metrics::gauge!(NODE_SICK).set(u8::from(is_sick));
     metrics::gauge!(COPY_BYTES).set(copy_bytes as f64);
+}
+
+#[expect(clippy::cast_precision_loss, reason = "a node has far fewer than 2^52 bytes")]
+pub(crate) fn memory(memory: &LogMemory) {
+    metrics::gauge!(MAPPINGS).set(memory.mappings() as f64);
+    for (name, bytes) in [
+        ("proposed", memory.proposed.used()),
+        ("received", memory.received.used()),
+        ("cached", memory.cached.used()),
+        ("indexes", memory.indexes.used()),
+        ("page_tables", memory.page_table_bytes()),
+    ] {
+        metrics::gauge!(LOG_MEMORY_BYTES, "use" => name).set(bytes as f64);
+    }
 }
 
 pub(crate) fn appended(bytes: usize, took: Duration) {

@@ -5,6 +5,7 @@ use std::ops::Bound;
 use std::sync::{Arc, RwLock};
 
 use duramen_env::panics::poisoned;
+use duramen_log::LogMemory;
 use duramen_proto::internal as pb;
 
 use crate::group::RaftGroup;
@@ -17,6 +18,7 @@ use crate::wire;
 #[derive(Debug, Default)]
 pub(crate) struct RaftGroups {
     by_id: RwLock<BTreeMap<GroupId, Arc<RaftGroup>>>,
+    pub(crate) memory: Arc<LogMemory>,
     pub(crate) woken: Arc<WakeList>,
     pub(crate) sources: Sources,
     pub(crate) changes: Changes,

@@ -19,9 +19,9 @@ use crate::types::GroupId;
 use crate::{limits, metrics};
 
 /// Returns how many bytes of its latest frames each awake log may keep.
-fn tail_share(awake: usize) -> u64 {
+fn tail_share(node_bytes: u64, awake: usize) -> u64 {
     let awake = u64::try_from(awake.next_power_of_two()).unwrap_or(u64::MAX);
-    (limits::TAIL_BYTES_MAX / awake).max(limits::TAIL_BYTES_MIN)
+    node_bytes / awake
 }
 
 /// Ticks until it is dropped.
@@ -41,7 +41,7 @@ pub(crate) async fn run(groups: Arc<RaftGroups>, links: Arc<Links>, mut monitor:
         heartbeats: 0,
         resignations: 0,
         last_checked: None,
-        tail_share: limits::TAIL_BYTES_MAX,
+        tail_share: u64::MAX,
     };
     let mut last_beat = interval.tick().await;
     loop {
@@ -91,7 +91,7 @@ impl Ticker {
         self.groups.woken.take().into_iter().for_each(|id| self.awake.add(id, now));
         self.visit_due(now);
         self.links.note_awake(self.awake.len());
-        let share = tail_share(self.awake.len() + 1);
+        let share = tail_share(self.groups.memory.cached.limit(), self.awake.len() + 1);
         if share < std::mem::replace(&mut self.tail_share, share) {
             self.awake.hurry(now);
         }
@@ -104,6 +104,7 @@ impl Ticker {
             let (all, led, hibernating) =
                 (self.groups.count(), self.led.len(), self.hibernating.len());
             metrics::RaftGroups { all, led, hibernating }.report();
+            metrics::memory(&self.groups.memory);
         }
     }
 
@@ -147,7 +148,8 @@ impl Ticker {
             self.elections.forget(id);
             return self.groups.changes.forget(id);
         };
-        let (beats, tail_share) = (&self.beats, tail_share(self.awake.len() + 1));
+        let beats = &self.beats;
+        let tail_share = tail_share(self.groups.memory.cached.limit(), self.awake.len() + 1);
         let heartbeats = &mut self.heartbeats;
         let resignations = &mut self.resignations;
         let visited = group.visit(&mut Round { now, beats, tail_share, heartbeats, resignations });
@@ -186,10 +188,9 @@ mod tests {
 
     #[test]
     fn total_size_of_the_tail_caches_is_limited() {
-        for awake in [0, 1, 3, 32, 33, 1_000, 2_000] {
-            let all = awake as u64 * tail_share(awake);
-            assert!(all <= limits::TAIL_BYTES_MAX, "{awake} logs keep {all} bytes");
+        for awake in [0, 1, 3, 32, 33, 1_000, 1_000_000] {
+            let all = awake as u64 * tail_share(32 << 20, awake);
+            assert!(all <= 32 << 20, "{awake} logs keep {all} bytes");
         }
-        assert_eq!(tail_share(1_000_000), limits::TAIL_BYTES_MIN);
     }
 }

@@ -10,6 +10,7 @@ pub(crate) mod health;
 
 mod jwks;
 mod layers;
+mod memory;
 mod notify;
 mod options;
 mod panics;

@@ -200,7 +200,8 @@ impl NodeTrace {
             let plan = CompactionPlan { end, ..CompactionPlan::default() };
             within(group.commit_compaction(plan, term)).await?.map_err(|it| it.to_string())?;
             settle().await;
-            let round = group.begin_compaction(true).map_err(|error| error.to_string())?;
+            let round =
+                group.begin_compaction(true, usize::MAX).map_err(|error| error.to_string())?;
             let Some(mut round) = round else { return Ok(()) };
             while !round.step().map_err(|error| error.to_string())?.is_last {}
             Ok(())

@@ -141,6 +141,7 @@ impl Node {
                 files_max: usize::MAX,
                 security: duramen_broker::SecurityOptions::default(),
                 snapshot_entries: Some(plan.snapshot_entries),
+                memory: duramen_broker::MemoryBudget::default(),
                 journal_bytes: Some(plan.journal_bytes),
             },
             groups: GroupOptions {

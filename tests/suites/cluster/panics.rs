@@ -70,6 +70,7 @@ pub(super) async fn open(env: &Env, dir: &Path) -> Outcome<(Arc<Broker>, Arc<dyn
             balance_bytes_per_second: 0,
             security: duramen_broker::SecurityOptions::default(),
             snapshot_entries: None,
+            memory: duramen_broker::MemoryBudget::default(),
             journal_bytes: None,
         },
         groups: GroupOptions {

@@ -159,6 +159,7 @@ async fn serve(
             balance_bytes_per_second: 0,
             security,
             snapshot_entries: None,
+            memory: duramen_broker::MemoryBudget::default(),
             journal_bytes: None,
         },
         groups: GroupOptions {

@@ -41,6 +41,9 @@ pub const FETCH_WAIT_MAX: Duration = Duration::from_secs(60);
 /// stopped sending clients to it.
 pub const FOLLOWER_READ_LAG: u64 = 4 * duramen_node::limits::PROMOTE_LAG_MAX;
 
+/// Fetches of a node that read the disk at a time: enough to keep an SSD busy with large reads.
+pub const DISK_READS_IN_PARALLEL: usize = 16;
+
 /// Reads of a node that wait for their fetch. They are not charged to a client.
 pub const READS_AHEAD_MAX: usize = 4;
 

@@ -1,6 +1,7 @@
 //! Fetching: returns committed batches of a partition, from a position up to the high watermark.
 
 mod ahead;
+mod disk;
 mod rack;
 mod tiered;
 mod timestamp;
@@ -24,6 +25,7 @@ use tokio::time::Instant;
 
 pub(super) use self::ahead::ReadsAhead;
 use self::ahead::Wanted;
+pub(super) use self::disk::DiskReads;
 use self::rack::Role;
 use super::Log;
 use super::partition::WriteQueue;
@@ -151,6 +153,7 @@ pub struct Reader {
     checksums: Checksums,
     role: Role,
     ahead: Option<Arc<ReadsAhead>>,
+    disk_reads: DiskReads,
     cold: Cold,
 }
 
@@ -184,6 +187,7 @@ impl Reader {
             checksums: Checksums::default(),
             role: Role::Leader,
             ahead: None,
+            disk_reads: log.disk_reads.clone(),
             cold: log.cold.clone(),
         }
     }
@@ -253,13 +257,16 @@ impl Reader {
         Wanted { isolation, offset, bytes_max, .. }: Wanted,
     ) -> impl Future<Output = Result<FetchedBatches, LogError>> + use<> {
         let (group, checksums) = (Arc::clone(self.group()), self.checksums);
-        async move {
+        let is_cached = group.is_offset_cached(offset);
+        let disk_reads = self.disk_reads.clone();
+        let read = Box::pin(async move {
             match isolation {
                 Isolation::Filtered => group.read_filtered(offset, bytes_max, checksums).await,
                 Isolation::Committed => group.read_stable(offset, bytes_max).await,
                 Isolation::Uncommitted => group.read(offset, bytes_max).await,
             }
-        }
+        });
+        async move { if is_cached { read.await } else { disk_reads.run(read).await } }
     }
 
     /// Returns the result of a fetch. `now` must not be older than the batches.

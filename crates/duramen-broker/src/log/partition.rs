@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_env::{Env, TaskHandle, Tasks};
+use duramen_log::LogMemory;
 use duramen_node::OpenReplica;
 use duramen_raft::{BatchId, BatchSummary, RaftGroup};
 use duramen_types::Timestamp;
@@ -53,6 +54,7 @@ pub(crate) struct NodeWrites {
 struct QueuedBytes {
     partition: AtomicUsize,
     node: Arc<AtomicUsize>,
+    memory: Arc<LogMemory>,
 }
 
 impl QueuedBytes {
@@ -60,11 +62,18 @@ impl QueuedBytes {
         self.partition.load(Ordering::Relaxed)
     }
 
+    /// Returns the memory that is left if other partitions have this many bytes. Entries also count
+    /// until they are durable here, because the followers can commit them while this disk hangs.
+    fn free(&self, others: usize) -> u64 {
+        let proposed = &self.memory.proposed;
+        proposed.limit().saturating_sub(proposed.used() + others as u64)
+    }
+
     /// Adds a request. Returns `false`, and adds nothing, if there is no room.
     fn add(&self, size: usize, refused_for: Duration) -> bool {
         let before = self.partition.fetch_add(size, Ordering::Relaxed);
         let node = self.node.fetch_add(size, Ordering::Relaxed);
-        let has_room = fits((before, node.saturating_sub(before)), size, refused_for);
+        let has_room = fits(before, self.free(node.saturating_sub(before)), size, refused_for);
         if !has_room {
             self.remove(size);
         }
@@ -84,13 +93,13 @@ impl Drop for QueuedBytes {
     }
 }
 
-/// Returns whether a request has room if this many bytes are pending in its partition and in all
-/// others. A partition may use half of what the others leave free, so that a few stuck partitions
-/// do not stop the rest. The only request of a partition may use all of it.
-fn fits((waiting, others): (usize, usize), size: usize, refused_for: Duration) -> bool {
+/// Returns whether a request has room if this many bytes are pending in its partition. A partition
+/// may use half of what the others leave free, so that a few stuck partitions do
+/// not stop the rest. The only request of a partition may use all of it.
+fn fits(waiting: usize, free: u64, size: usize, refused_for: Duration) -> bool {
     let (waited, half) = (refused_for.as_millis(), limits::REFUSED_HALF.as_millis());
     let reserved = limits::PARTITION_BYTES_RESERVED as u128 * waited / (waited + half);
-    let free = limits::NODE_QUEUE_BYTES_MAX.saturating_sub(others) as u128;
+    let free = u128::from(free);
     let most = (limits::PARTITION_BYTES_MAX as u128 + reserved).min(free / 2);
     let size = size as u128;
     (waiting == 0 && size <= free) || waiting as u128 + size <= most
@@ -121,12 +130,13 @@ impl WriteQueue {
 
     pub(crate) fn new(env: &Env, group: Arc<RaftGroup>, writes: &NodeWrites) -> Self {
         let (partition, node) = (AtomicUsize::new(0), Arc::clone(&writes.bytes));
+        let memory = group.log_memory();
         Self {
             group,
             is_queue_full: Arc::default(),
             actor: OnceLock::new(),
             tasks: env.tasks.clone(),
-            bytes: Arc::new(QueuedBytes { partition, node }),
+            bytes: Arc::new(QueuedBytes { partition, node, memory }),
             pace: Arc::clone(&writes.pace),
             traffic: TrafficCounters::default(),
         }
@@ -148,7 +158,7 @@ impl WriteQueue {
     pub(crate) fn has_room(&self, size: usize, refused_for: Duration) -> bool {
         let waiting = self.queued_bytes();
         let others = self.bytes.node.load(Ordering::Relaxed).saturating_sub(waiting);
-        fits((waiting, others), size, refused_for)
+        fits(waiting, self.bytes.free(others), size, refused_for)
     }
 
     /// Queues batches. The response is sent through the item's `reply`. The requests of one caller
@@ -180,37 +190,46 @@ impl WriteQueue {
 
 #[cfg(test)]
 mod tests {
+    use duramen_node::MemoryBudget;
+
     use super::*;
 
     #[test]
     fn longer_rejected_producers_may_queue_more() {
         let (most, reserved) = (limits::PARTITION_BYTES_MAX, limits::PARTITION_BYTES_RESERVED);
         let half = limits::REFUSED_HALF;
+        let free = MemoryBudget::default().logs().proposed_bytes;
         let cases = [
             (Duration::ZERO, most),
             (half, most + reserved / 2),
             (half * 3, most + reserved * 3 / 4),
         ];
         for (refused_for, room) in cases {
-            assert!(fits((room - 10, 0), 10, refused_for), "{refused_for:?}");
-            assert!(!fits((room - 10, 0), 11, refused_for), "{refused_for:?}");
+            assert!(fits(room - 10, free, 10, refused_for), "{refused_for:?}");
+            assert!(!fits(room - 10, free, 11, refused_for), "{refused_for:?}");
         }
-        assert!(!fits((most, 0), reserved, Duration::MAX), "the room is limited");
-        assert!(fits((0, 0), 2 * most, Duration::ZERO), "a single request");
+        assert!(!fits(most, free, reserved, Duration::MAX), "the room is limited");
+        assert!(fits(0, free, 2 * most, Duration::ZERO), "a single request");
     }
 
     #[test]
     fn stuck_partitions_fill_the_node_only_if_there_are_many() {
+        let budget = MemoryBudget::default();
+        let memory = Arc::<LogMemory>::default();
+        memory.set_limits(budget.logs());
         for (count, has_room) in [(5, true), (100, false)] {
             let node = Arc::new(AtomicUsize::new(0));
-            let partition =
-                || QueuedBytes { partition: AtomicUsize::new(0), node: Arc::clone(&node) };
+            let partition = || QueuedBytes {
+                partition: AtomicUsize::new(0),
+                node: Arc::clone(&node),
+                memory: Arc::clone(&memory),
+            };
             let stuck: Vec<_> = (0..count).map(|_| partition()).collect();
             for partition in stuck.iter().cycle().take(100 * count) {
                 while partition.add(64 << 10, Duration::MAX) {}
             }
             let queued = node.load(Ordering::Relaxed);
-            assert!(queued <= limits::NODE_QUEUE_BYTES_MAX, "{queued} bytes");
+            assert!(queued <= budget.write_bytes(), "{queued} bytes");
             assert_eq!(partition().add(1 << 20, Duration::ZERO), has_room, "{queued} bytes");
             drop(stuck);
             assert_eq!(node.load(Ordering::Relaxed), 0);

@@ -231,8 +231,8 @@ impl Actor {
         } else {
             self.view.next_starts.log.raise(next_start);
         }
-        let cache_bytes = Arc::clone(&self.view.queues.shared.cache_bytes);
-        Ok(Box::new(Dispatcher::new(ledgers, self.parsed.definitions.clone(), cache_bytes)))
+        let cache = Arc::clone(&self.view.queues.shared.cache);
+        Ok(Box::new(Dispatcher::new(ledgers, self.parsed.definitions.clone(), cache)))
     }
 
     /// Waits until there is a reason for a round.

@@ -111,7 +111,7 @@ impl Queues {
         let queue = find(local, &call.name, call.id)?;
         let start = || {
             let (requests, received) = mpsc::channel(limits::DISPATCHER_CALLS_MAX);
-            let actor = Actor::new(&local.env, &self.in_memory.budget, &self.shared.cache_bytes);
+            let actor = Actor::new(&local.env, &self.in_memory.budget, &self.shared.cache);
             let task = local.env.tasks.critical("queue-in-memory", Box::pin(actor.run(received)));
             Running { name: call.name, requests, _task: task }
         };

@@ -1,43 +1,41 @@
 //! The state of queues that the node and its replicas hold.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use duramen_env::TaskHandle;
 use duramen_env::panics::lock;
-use duramen_node::OpenReplica;
-use duramen_queue::{Call, Reply, WorkerReply};
+use duramen_node::{MemoryBudget, OpenReplica};
+use duramen_queue::{CacheMemory, Call, Reply, WorkerReply};
 use duramen_record::PlainRecord;
 use duramen_types::{LedgerId, Offset, Term, TopicId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use crate::access::authorize::Caller;
 use crate::error::BrokerError;
-use crate::{limits, metrics};
+use crate::metrics;
 
 /// What the queues of all partitions of a node share.
 #[derive(Debug)]
 pub(crate) struct NodeQueues {
     /// Memory of opened batches.
-    pub(super) cache_bytes: Arc<AtomicUsize>,
+    pub(super) cache: Arc<CacheMemory>,
     /// Limits the bytes of calls that wait for a dispatcher.
     pub(super) call_bytes: Arc<Semaphore>,
     /// The requests that wait for the reply of a worker, each with its topic.
     pub(super) requests: Mutex<BTreeMap<u64, (TopicId, oneshot::Sender<PlainRecord>)>>,
 }
 
-impl Default for NodeQueues {
-    fn default() -> Self {
+impl NodeQueues {
+    pub(super) fn new(memory: MemoryBudget) -> Self {
         Self {
-            cache_bytes: Arc::default(),
-            call_bytes: Arc::new(Semaphore::new(limits::DISPATCHER_BYTES_MAX)),
+            cache: Arc::new(CacheMemory::new(memory.queue_cache_bytes())),
+            call_bytes: Arc::new(Semaphore::new(memory.queue_call_bytes())),
             requests: Mutex::default(),
         }
     }
-}
 
-impl NodeQueues {
     /// Passes a worker's reply to the request that waits for it. A `source` must be the request's
     /// topic: otherwise, a reader could copy the address into its own queue and answer there.
     pub(crate) fn respond(&self, source: Option<TopicId>, response: WorkerReply) {
@@ -120,7 +118,8 @@ mod tests {
 
     #[test]
     fn reply_from_another_topic_leaves_the_request_waiting() {
-        let (queues, (sender, mut reply)) = (NodeQueues::default(), oneshot::channel());
+        let queues = NodeQueues::new(MemoryBudget::default());
+        let (sender, mut reply) = oneshot::channel();
         let [own, other] = [[1; 16], [2; 16]].map(TopicId::from_bytes);
         lock(&queues.requests).insert(7, (own, sender));
         let node = duramen_types::NodeId::new(1);

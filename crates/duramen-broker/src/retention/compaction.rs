@@ -183,9 +183,11 @@ async fn execute_round(
     }
     let config = local.metadata().state().topic_by_id(id.topic).map(|topic| topic.config());
     let may_merge = config.is_some_and(|config| config.retention_ms.is_none());
+    let memory_bytes = local.options.memory.compaction_bytes();
     let beginning = Arc::clone(group);
-    let mut next =
-        tasks.blocking("compaction", move || beginning.begin_compaction(may_merge)).await?;
+    let mut next = tasks
+        .blocking("compaction", move || beginning.begin_compaction(may_merge, memory_bytes))
+        .await?;
     let mut freed_bytes = 0;
     while let Some(mut round) = next {
         let started = Instant::now();

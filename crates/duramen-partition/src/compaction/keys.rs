@@ -9,6 +9,9 @@ use siphasher::sip128::SipHasher24;
 /// The two halves of a hash, and the offset after the key's last record; 0 if the slot is free.
 type Slot = [u64; 3];
 
+/// The memory for one key, with its part of the free slots.
+pub(super) const KEY_BYTES: usize = size_of::<Slot>() * 5 / 4;
+
 /// A hash table with linear probing. It is never more than 80 % full.
 pub(super) struct LastOffsets {
     hasher: SipHasher24,

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 
 use duramen_record::Compression;
 use duramen_types::TopicPartition;
@@ -28,7 +27,7 @@ pub(super) struct Harness {
     pub(super) ledger: LedgerId,
     pub(super) now_ms: u64,
     pub(super) clocks_agree: bool,
-    pub(super) cache_bytes: Arc<AtomicUsize>,
+    pub(super) cache: Arc<CacheMemory>,
     pub(super) replies: BTreeMap<Ticket, Result<Reply, QueueError>>,
     pub(super) responses: Vec<WorkerReply>,
     pub(super) sendings: Vec<Sending>,
@@ -52,21 +51,17 @@ pub(super) use reply;
 impl Harness {
     /// Creates a queue, and then produces the records.
     pub(super) fn new(settings: &str, records: &[&str]) -> Self {
-        let cache_bytes = Arc::default();
+        let cache = Arc::new(CacheMemory::new(160 << 20));
         let (follower, definitions) = (Ledgers::default(), Definitions::default());
         let mut harness = Self {
             log: Log::default(),
-            leader: Dispatcher::new(
-                follower.clone(),
-                definitions.clone(),
-                Arc::clone(&cache_bytes),
-            ),
+            leader: Dispatcher::new(follower.clone(), definitions.clone(), Arc::clone(&cache)),
             follower,
             definitions,
             ledger: FIRST,
             now_ms: 0,
             clocks_agree: true,
-            cache_bytes,
+            cache,
             replies: BTreeMap::new(),
             responses: Vec::new(),
             sendings: Vec::new(),
@@ -166,8 +161,8 @@ impl Harness {
 
     /// Replaces the leader with one that has these ledgers. It has not run a round yet.
     pub(super) fn elect(&mut self, ledgers: Ledgers) {
-        let cache_bytes = Arc::clone(&self.cache_bytes);
-        self.leader = Dispatcher::new(ledgers.clone(), self.definitions.clone(), cache_bytes);
+        let cache = Arc::clone(&self.cache);
+        self.leader = Dispatcher::new(ledgers.clone(), self.definitions.clone(), cache);
         self.follower = ledgers;
         self.sendings.clear();
     }

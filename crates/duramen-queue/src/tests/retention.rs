@@ -91,23 +91,23 @@ fn records_of_a_batch_are_read_in_any_order() {
         for offset in (0..100).map(|step| step * 37 % 100) {
             assert_eq!(value(&queue.peek(offset).record).parse(), Ok(offset));
         }
-        assert!(queue.cache_bytes.load(Ordering::Relaxed) > 10_000);
+        assert!(queue.cache.used.load(Ordering::Relaxed) > 10_000);
         queue.advance(2_000);
-        assert_eq!(queue.cache_bytes.load(Ordering::Relaxed), 0);
+        assert_eq!(queue.cache.used.load(Ordering::Relaxed), 0);
     }
 }
 
 #[test]
 fn partition_delivers_with_little_memory_while_the_cache_is_full() {
-    let (mut queue, full) = (Harness::new("", &[]), crate::limits::CACHE_BYTES_MAX);
-    queue.cache_bytes.store(full, Ordering::Relaxed);
+    let (mut queue, full) = (Harness::new("", &[]), 128 << 20);
+    queue.cache.used.store(full, Ordering::Relaxed);
     for (offset, compression) in (0..).zip([Compression::None, Compression::Zstd].repeat(4)) {
         queue.log.append(&batch(&[sized(1 << 20)], compression), START);
         assert_eq!(queue.take(1), [offset]);
-        assert!(queue.cache_bytes.load(Ordering::Relaxed) < full + (3 << 20));
+        assert!(queue.cache.used.load(Ordering::Relaxed) < full + (3 << 20));
     }
     queue.change_leader();
-    assert_eq!(queue.cache_bytes.load(Ordering::Relaxed), full);
+    assert_eq!(queue.cache.used.load(Ordering::Relaxed), full);
 }
 
 #[test]

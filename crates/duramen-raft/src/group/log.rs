@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use duramen_log::{LogError, LogOptions, SegmentInfo};
+use duramen_log::{LogError, LogMemory, LogOptions, SegmentInfo};
 use duramen_partition::TrimTarget;
 use duramen_types::{LogIndex, Offset, Timestamp};
 
@@ -48,8 +48,19 @@ impl RaftGroup {
     /// followers of a leader can commit entries that the leader itself has not synced.
     #[must_use]
     pub fn is_disk_behind(&self) -> bool {
-        let log = &self.replica.log;
-        log.unsynced_bytes() > log.options().inflight_bytes_max / 2
+        self.replica.log.is_disk_behind()
+    }
+
+    /// Whether the entry that contains an offset is in memory.
+    #[must_use]
+    pub fn is_offset_cached(&self, offset: Offset) -> bool {
+        self.replica.log.is_offset_cached(offset)
+    }
+
+    /// The memory of all logs of the node.
+    #[must_use]
+    pub fn log_memory(&self) -> Arc<LogMemory> {
+        self.replica.log.memory()
     }
 
     /// The segments of the log, oldest first.
@@ -119,7 +130,7 @@ impl RaftGroup {
             Ok(frames.last().map(|frame| frame.header.end_index()))
         };
         let next = self.replica.env.tasks.blocking("scrub", reading).await;
-        // An idle log releases the mapping again, because Linux limits their number.
+        // An idle log releases the mapping again, so that it displaces no others.
         self.replica.liveness.attention.mark(Mark::Changed);
         next
     }

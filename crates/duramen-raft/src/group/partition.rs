@@ -313,6 +313,7 @@ impl RaftGroup {
     pub fn begin_compaction(
         &self,
         may_merge: bool,
+        memory_bytes: usize,
     ) -> Result<Option<CompactionRound>, CompactionError> {
         let Some(plan) = self.compaction_plan() else { return Ok(None) };
         let (replica, done) = (Arc::clone(&self.replica), *lock(&self.replica.compacted));
@@ -325,6 +326,6 @@ impl RaftGroup {
             replica.set_replay_target(plan.replay.index);
         }
         let save = move |done| replica.save_compacted(done);
-        self.partition().begin_compaction(plan, done, may_merge, save)
+        self.partition().begin_compaction(plan, done, may_merge, memory_bytes, save)
     }
 }

@@ -169,6 +169,7 @@ impl RaftHost {
         let (env, path) = (self.env.clone(), self.replica_dir(group, replica));
         let identity = self.log_identity(replica);
         let (journal, fail_stop) = (Arc::clone(&self.journal), self.fail_stop.clone());
+        let memory = Arc::clone(&self.groups.memory);
         move || {
             journal.close_log(replica);
             let opened = Log::open(&env.disk, &env.random, &path, identity, options);
@@ -190,6 +191,7 @@ impl RaftHost {
             if let Some(torn) = &recovery.torn {
                 tracing::info!(%group, ?torn, "truncated a torn write at the end of the log");
             }
+            log.set_memory(memory);
             log.on_failure(move |error| {
                 fail_stop.fail(format!("the log of {group} cannot be written: {error}"));
             });

@@ -196,7 +196,7 @@ async fn append_to(
     let following = &group.replica.liveness.following;
     let doubts = following.doubts_before().filter(|_| request.vote.committed);
     let unsynced = request.entries.is_empty().then(|| group.replica.log.end_index());
-    match group.raft().append_entries(request).await {
+    match group.append_entries(request).await {
         Ok(response) => {
             let answer = AppendAnswer::from(response);
             let is_accepted = !matches!(answer, AppendAnswer::HigherVote(_));
@@ -208,7 +208,7 @@ async fn append_to(
             }
             answer.into_wire()
         }
-        Err(error) => refused(error.to_string()),
+        Err(reason) => refused(reason),
     }
 }
 

@@ -99,7 +99,7 @@ impl Changelog {
             let group = self.cluster.group(*node, PARTITION);
             self.cluster.call(*node, |_| async move {
                 while group.has_compaction_work() {
-                    if let Some(mut round) = group.begin_compaction(true).unwrap() {
+                    if let Some(mut round) = group.begin_compaction(true, usize::MAX).unwrap() {
                         while !round.step().unwrap().is_last {}
                     }
                     tokio::time::sleep(crate::limits::TICK).await;

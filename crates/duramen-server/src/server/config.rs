@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use duramen_auth::Mode;
+use duramen_broker::MemoryBudget;
 use duramen_broker::limits::{
     BALANCE_BYTES_PER_SECOND, COMPACTION_BYTES_PER_SECOND, DISK_RESERVE_BYTES,
 };
@@ -18,6 +19,7 @@ use duramen_group::{Assignor, UniformSticky};
 
 use super::address::{OFF, address, advertised, check_reach, ip, is_loopback, missing, port_after};
 use super::external::ExternalConfig;
+use super::memory;
 use super::options::Options;
 use super::protocols::Protocol;
 use super::security_config::SecurityConfig;
@@ -66,6 +68,8 @@ pub(crate) struct ServerConfig {
     pub(crate) seeds: Vec<String>,
     /// The node's rack; may be empty.
     pub(crate) rack: String,
+    /// The memory that the node may use.
+    pub(crate) memory: MemoryBudget,
     /// Reject records when fewer bytes are free on the disk.
     pub(crate) disk_reserve_bytes: u64,
     /// Whether segments are written without the page cache.
@@ -100,7 +104,7 @@ pub(crate) struct ServerConfig {
 impl ServerConfig {
     /// Adds the defaults and validates the configuration.
     pub(super) fn new(options: Options) -> Result<Self, CliError> {
-        let options = options.with_full_paths()?;
+        let options = options.with_full_paths()?.with_memory(memory::limit())?;
         let id = options.id.filter(|id| *id > 0);
         let id = id.ok_or_else(|| missing("id", "the node's id in the cluster, starting at 1"))?;
         let dir = options.dir.clone().ok_or_else(|| missing("dir", "the node's data directory"))?;
@@ -138,6 +142,7 @@ impl ServerConfig {
             external: ExternalConfig::new(&options, kafka_listen.as_deref(), may_expose)?,
             protocols: options.protocols(may_expose)?,
             tier: TierSettings::new(&options)?,
+            memory: options.budget(),
             amqp: options.amqp(),
             push_hosts: options.push_hosts()?,
             security: SecurityConfig::new(&options)?,

@@ -63,6 +63,11 @@ pub(crate) struct Options {
     /// Accept connections from other machines, although security is not enforced
     #[arg(long, num_args = 0..=1, default_missing_value = "true")]
     pub(super) insecure: Option<bool>,
+    /// Memory that the node may use, at least 512MiB [default: five sixths of the limit of its
+    /// control group, or of the machine's memory]
+    #[arg(long, value_name = "SIZE", value_parser = size::<usize>)]
+    #[serde(default, deserialize_with = "size_in_file")]
+    pub(super) memory: Option<usize>,
     /// Stop accepting records when free disk space falls below this [default: 268435456]
     #[arg(long, value_name = "BYTES", value_parser = size::<u64>)]
     #[serde(default, deserialize_with = "size_in_file")]
@@ -109,7 +114,7 @@ pub(crate) struct Options {
     /// How long an object stays after it is no longer needed [default: 1h]
     #[arg(long, value_name = "DURATION", help_heading = TIER)]
     pub(super) tier_grace: Option<String>,
-    /// Memory for data that was read from the store [default: 75497472]
+    /// Memory for data that was read from the store [default: a share of --memory]
     #[arg(long, value_name = "BYTES", help_heading = TIER, value_parser = size::<u64>)]
     #[serde(default, deserialize_with = "size_in_file")]
     pub(super) tier_cache_bytes: Option<u64>,
@@ -129,7 +134,8 @@ pub(crate) struct Options {
     /// Address for clients of RabbitMQ (AMQP 0-9-1) and Azure Service Bus (AMQP 1.0) [default: off]
     #[arg(long, value_name = "HOST:PORT", help_heading = PROTOCOLS)]
     pub(super) amqp_listen: Option<String>,
-    /// Memory for the messages of exclusive AMQP queues; 0 replicates them [default: 268435456]
+    /// Memory for the messages of exclusive AMQP queues; 0 replicates them [default: a share of
+    /// --memory]
     #[arg(long, value_name = "BYTES", help_heading = PROTOCOLS, value_parser = size::<usize>)]
     #[serde(default, deserialize_with = "size_in_file")]
     pub(super) exclusive_queue_bytes: Option<usize>,
@@ -164,7 +170,7 @@ pub(crate) struct Options {
     /// Connections of one user; 0 = no limit [default: 10000]
     #[arg(long, value_name = "N", help_heading = SECURITY)]
     pub(super) connections_per_user: Option<usize>,
-    /// Memory for the requests and unread responses of all clients [default: 134217728]
+    /// Memory for the requests and unread responses of all clients [default: a share of --memory]
     #[arg(long, value_name = "BYTES", help_heading = SECURITY, value_parser = size::<usize>)]
     #[serde(default, deserialize_with = "size_in_file")]
     pub(super) client_memory_bytes: Option<usize>,

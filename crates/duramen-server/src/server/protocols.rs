@@ -83,9 +83,8 @@ impl Options {
     }
 
     pub(super) fn amqp(&self) -> AmqpOptions {
-        self.exclusive_queue_bytes
-            .map(|exclusive_bytes| AmqpOptions { exclusive_bytes })
-            .unwrap_or_default()
+        let share = self.budget().exclusive_queue_bytes();
+        AmqpOptions { exclusive_bytes: self.exclusive_queue_bytes.unwrap_or(share) }
     }
 
     /// Returns the validated addresses of the enabled listeners.

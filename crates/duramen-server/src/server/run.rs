@@ -5,7 +5,9 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use duramen_broker::{Broker, GroupOptions, NodeOptions, SecurityOptions, StartOptions};
+use duramen_broker::{
+    Broker, GroupOptions, MemoryBudget, NodeOptions, SecurityOptions, StartOptions,
+};
 use duramen_command::context::Context;
 use duramen_command::error::{CliError, full_text};
 use duramen_command::limits::STOP_TIMEOUT;
@@ -134,7 +136,8 @@ pub(super) async fn run(
         Protocol::serve(it, &outward, listener, Arc::clone(&broker), &config, shutdown())
     };
     let listeners: Vec<_> = protocols.into_iter().map(serve).chain(kafka).collect();
-    let upkeep = env.tasks.critical("metrics-upkeep", upkeep(metrics, Arc::clone(&broker)));
+    let upkeep =
+        env.tasks.critical("metrics-upkeep", upkeep(metrics, Arc::clone(&broker), config.memory));
     let _catalogs = catalogs::start(&env, &broker, &config.advertise);
     announce(&config);
     let (orders, reporting) = faults.map(|faults| faults.start(&env, Arc::clone(&broker))).unzip();
@@ -286,6 +289,7 @@ async fn open(
     config: &ServerConfig,
     security: SecurityOptions,
 ) -> Result<Arc<Broker>, CliError> {
+    usage::check_budget(config.memory);
     let files_max = duramen_env::open_files_max();
     let options = StartOptions {
         node: NodeOptions {
@@ -302,6 +306,7 @@ async fn open(
             level: FeatureLevel::NEWEST,
             disk_reserve_bytes: config.disk_reserve_bytes,
             balance_bytes_per_second: config.balance_bytes_per_second,
+            memory: config.memory,
             files_max,
             snapshot_entries: None,
             journal_bytes: None,
@@ -373,13 +378,13 @@ fn metrics() -> Result<PrometheusHandle, CliError> {
     builder.install_recorder().map_err(failed)
 }
 
-async fn upkeep(metrics: PrometheusHandle, broker: Arc<Broker>) {
+async fn upkeep(metrics: PrometheusHandle, broker: Arc<Broker>, budget: MemoryBudget) {
     let mut interval = tokio::time::interval(UPKEEP);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         interval.tick().await;
         metrics::gauge!(BUILD_INFO, "version" => env!("CARGO_PKG_VERSION")).set(1.0);
-        usage::report(broker.places());
+        usage::report(broker.places(), budget);
         metrics.run_upkeep();
     }
 }

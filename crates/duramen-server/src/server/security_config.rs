@@ -26,12 +26,15 @@ impl Options {
         }
     }
 
-    fn memory(&self) -> Result<MemoryLimits, CliError> {
-        let default = MemoryLimits::default();
+    fn client_memory(&self) -> Result<MemoryLimits, CliError> {
+        let default = self.budget().clients();
         let node_bytes = self.client_memory_bytes.unwrap_or(default.node_bytes);
         let connection_bytes = self.connection_memory_bytes.unwrap_or(default.connection_bytes);
-        // One connection must leave room for other clients.
-        let (node_min, connection_max) = (crate::limits::CLIENT_MEMORY_SETTING_MIN, node_bytes / 2);
+        // One connection must leave room for other clients. Whether an option is valid must not
+        // depend on the machine.
+        let stated_bytes = self.client_memory_bytes.unwrap_or(MemoryLimits::default().node_bytes);
+        let (node_min, connection_max) =
+            (crate::limits::CLIENT_MEMORY_SETTING_MIN, stated_bytes / 2);
         if node_bytes < node_min {
             return Err(usage(format!("--client-memory-bytes must be at least {node_min}")));
         }
@@ -40,7 +43,11 @@ impl Options {
                 "--connection-memory-bytes must be from {SHORT_RESPONSE_BYTES} to {connection_max}"
             )));
         }
-        Ok(MemoryLimits { node_bytes: node_bytes.max(CLIENT_BYTES_MIN), connection_bytes })
+        Ok(MemoryLimits {
+            node_bytes: node_bytes.max(CLIENT_BYTES_MIN),
+            connection_bytes,
+            ..default
+        })
     }
 
     fn jwks(&self) -> Result<Option<Jwks>, CliError> {
@@ -74,7 +81,7 @@ pub(super) struct SecurityConfig {
 
 impl SecurityConfig {
     pub(super) fn new(options: &Options) -> Result<Self, CliError> {
-        let (mode, memory, jwks) = (options.mode(), options.memory()?, options.jwks()?);
+        let (mode, memory, jwks) = (options.mode(), options.client_memory()?, options.jwks()?);
         let is_on = mode != Mode::Off;
         if options.tls_dir.is_none()
             && (is_on || jwks.is_some() || options.certificate_name.is_some())

@@ -10,7 +10,7 @@ use duramen_command::global_args::GlobalArgs;
 use super::*;
 
 /// Each option with two values, as they are written in the file. `insecure` has its own test.
-const OPTIONS: [(&str, [&str; 2]); 54] = [
+const OPTIONS: [(&str, [&str; 2]); 55] = [
     ("id", ["11", "22"]),
     ("dir", ["'one'", "'22'"]),
     ("listen", ADDRESSES),
@@ -24,6 +24,7 @@ const OPTIONS: [(&str, [&str; 2]); 54] = [
     ("advertise_kafka", ADDRESSES),
     ("seed", ["['a:11']", "['b:22']"]),
     ("rack", ["'true'", "'22'"]),
+    ("memory", ["1110000000", "2220000000"]),
     ("disk_reserve_bytes", NUMBERS),
     ("direct_writes", BOOLEANS),
     ("balance_bytes_per_second", NUMBERS),
@@ -118,6 +119,7 @@ fn effect(config: &ServerConfig, key: &str) -> String {
         "advertise_http" => &config.advertise_http,
         "advertise_kafka" => &config.advertise_kafka,
         "seed" => &config.seeds,
+        "memory" => &config.memory.bytes(),
         "rack" => &config.rack,
         "disk_reserve_bytes" => &config.disk_reserve_bytes,
         "direct_writes" => &config.direct_writes,
@@ -219,8 +221,9 @@ fn every_variable_is_listed() {
 
 #[test]
 fn defaults_are_the_released_ones() {
-    let config = resolve(&[], &[], REQUIRED).unwrap();
+    let config = resolve(&["--memory=2GiB"], &[], REQUIRED).unwrap();
     let defaults = BTreeMap::from([
+        ("memory", "2147483648"),
         ("id", "1"),
         ("dir", r#""data""#),
         ("seed", r#"["a:1"]"#),

@@ -48,7 +48,7 @@ impl TierSettings {
             interval: interval.unwrap_or(TierOptions::INTERVAL),
             object_bytes,
             grace: grace.unwrap_or(TierOptions::GRACE),
-            cache_bytes: options.tier_cache_bytes.unwrap_or(TierOptions::CACHE_BYTES),
+            cache_bytes: options.tier_cache_bytes.unwrap_or(options.budget().tier_cache_bytes()),
             upload_rate: options.tier_upload_rate.filter(|rate| *rate > 0),
         }))
     }

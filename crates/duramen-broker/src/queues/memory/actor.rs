@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use duramen_env::Env;
 use duramen_metadata::Queue;
-use duramen_queue::{MemoryQueue, Now, Policy, Ticket};
+use duramen_queue::{CacheMemory, MemoryQueue, Now, Policy, Ticket};
 use duramen_record::PlainRecord;
 use duramen_types::{Term, Timestamp};
 use tokio::sync::{mpsc, oneshot};
@@ -44,9 +44,9 @@ pub(super) struct Actor {
 }
 
 impl Actor {
-    pub(super) fn new(env: &Env, budget: &Arc<Budget>, cache_bytes: &Arc<AtomicUsize>) -> Self {
+    pub(super) fn new(env: &Env, budget: &Arc<Budget>, cache: &Arc<CacheMemory>) -> Self {
         Self {
-            queue: MemoryQueue::new(Arc::clone(cache_bytes)),
+            queue: MemoryQueue::new(Arc::clone(cache)),
             definition: Arc::default(),
             pending: BTreeMap::new(),
             last_ticket: 0,
