@@ -105,7 +105,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Node {{ $labels.instance }} uses over 90 % of its memory. Add memory, or lower client_memory_bytes.
+          summary: Node {{ $labels.instance }} uses over 90 % of its memory. Add memory, or lower the option memory.
       - alert: DuramenSlowDisk
         expr: histogram_quantile(0.99, rate(duramen_log_sync_seconds_bucket[5m])) > 0.05
         for: 15m

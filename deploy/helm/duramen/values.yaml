@@ -42,6 +42,7 @@ storage:
   # Default: the default class of Kubernetes.
   className: ""
 
+# A node sizes its buffers and caches to fit limits.memory, which should be at least 615Mi.
 resources:
   requests: {cpu: 500m, memory: 2Gi}
   limits: {memory: 2Gi}
