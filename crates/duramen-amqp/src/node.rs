@@ -31,6 +31,8 @@ pub(crate) struct Node {
     pub(crate) usage: Usage,
     pub(crate) expirers: Expirers,
     pub(crate) turns: Turns,
+    /// Held while a large file of definitions is decoded and imported.
+    pub(crate) large_import: tokio::sync::Mutex<()>,
     refreshed_at: Mutex<Option<Instant>>,
 }
 
@@ -49,6 +51,7 @@ impl Node {
             usage,
             expirers,
             turns: Turns::default(),
+            large_import: tokio::sync::Mutex::default(),
             refreshed_at: Mutex::default(),
         })
     }

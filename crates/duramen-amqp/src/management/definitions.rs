@@ -78,6 +78,9 @@ impl Call {
 
     async fn import(&self, host: Option<&str>) -> Answer {
         self.request.session.authorize(Operation::Alter, Resource::Cluster)?;
+        // A decoded file can exceed the memory for clients, which counts only its text.
+        let is_large = self.request.body.len() > limits::METHOD_BYTES_MAX;
+        let _turn = if is_large { Some(self.node.large_import.lock().await) } else { None };
         let all: Definitions = format::decode(&self.request.body)?;
         if !self.flag("skip_policies") {
             all.policies.iter().try_for_each(Policy::check)?;
