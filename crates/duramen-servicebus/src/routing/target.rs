@@ -124,7 +124,7 @@ impl<'a> Targets<'a> {
         let is_topic = topic.settings.contains_key(NAME);
         Ok(Some(Arc::new(Target {
             has_keyed_ids: admin::has_keyed_ids(if is_topic { &topic.settings } else { settings }),
-            requires_sessions: !is_topic && SESSIONS.is(settings, &"on"),
+            requires_sessions: is_topic_of(&topic, name) && SESSIONS.is(settings, &"on"),
             has_other_readers: !others.is_empty() || !is_topic,
             is_compacted: topic.compaction().is_some(),
             topic,
