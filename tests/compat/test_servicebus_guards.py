@@ -171,6 +171,25 @@ def test_unchecked_labels_need_the_permissions_of_the_creator(cluster, root, sho
     assert "servicebus-unchecked" not in doctor(cluster)
 
 
+def test_unchecked_forwarding_outlives_the_creator_of_both_entities(cluster, root, shop, topic, subscription):
+    own = shop.admin.create_queue(f"{topic}_own").name
+    assert root.command(f"queue alter {subscription} --reset {WRITES}", {FORWARD: own}) is None
+    run(cluster, f"acl add --for {shop.name} --deny write --topic {own}")
+    root.send(topic, "a")
+    assert texts(root.messages(own)) == ["a"]
+
+
+def test_unchecked_forwarding_resumes_for_an_operator_but_not_for_an_owner_of_dead_letters(root, shop, topic, subscription, payments):
+    assert root.command(f"queue alter {subscription} --reset {WRITES}", {FORWARD: payments}) is None
+    shop.allow("all", f"--queue {payments}")
+    shop.allow("read", f"--topic {payments}")
+    assert shop.command(f"queue alter {payments}", {"dead.letters": shop.admin.create_topic(f"{topic}_own").name}) is None
+    root.send(topic, "a")
+    shop.allow("alter", "--cluster")
+    root.send(topic, "b")
+    assert texts(root.messages(payments)) == ["b"]
+
+
 def test_new_owner_of_dead_letters_resumes_no_label(root, topic, subscription, payments):
     assert root.command(f"queue alter {subscription} --reset {WRITES}", {FORWARD: payments}) is None
     assert root.command(f"queue alter {subscription}", {"dead.letters": payments}) is None
@@ -206,9 +225,12 @@ def test_reader_cannot_keep_sends_from_a_topic(root, shop, topic, subscription):
     for label in [{FORWARD: own}, {"label.servicebus.status": "Disabled"}]:
         assert "configs" in str(shop.command(f"queue create {topic} --topic {topic}", label)).lower()
     assert root.command(f"topic alter {topic} --reset label.servicebus.name") is None
+    assert shop.command(f"queue create {topic} --topic {topic}", {"sessions": "on"}) is None
+    root.send(topic, "without a session")
+    assert shop.command(f"queue delete {topic} --yes") is None
     assert shop.command(f"queue alter {subscription}", {FORWARD: own}) is None
     root.send(topic, "a", session_id="bob")
-    assert keys_in(root, topic) == ["bob"]
+    assert keys_in(root, topic) == [None, "bob"]
 
 
 @pytest.mark.parametrize("protocol", ["amqp", "pubsub"])

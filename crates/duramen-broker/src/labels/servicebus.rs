@@ -3,11 +3,12 @@
 //! Both store records during a sender's call. So their author needs Write where the records go. The
 //! broker notes these topics in a label, and the listener stores the records nowhere else.
 
+use duramen_auth::Owner;
 use duramen_metadata::{DEAD_TOPIC, Queue, QueueChange, Settings, State, dead_topic};
 use duramen_types::label;
 use serde_json::Value;
 
-use super::{changed, is_operator, is_restore, is_topic_of, topic_name};
+use super::{CREATED_FOR, changed, is_operator, is_restore, is_topic_of, topic_name};
 use crate::access::authorize::{Caller, Operation, Resource};
 use crate::access::serving_node::ServingNode;
 use crate::error::BrokerError;
@@ -175,10 +176,26 @@ pub(crate) fn may_write(local: &ServingNode, queue: &Queue, topic: &str) -> bool
     // no owner only if it was restored or made without a login.
     match &queue.owners.dead_topic {
         Some(owner) => {
-            local.guard.allows(&Caller::of_owner(owner), Operation::Write, Resource::Topic(topic))
+            let creator = Caller::of_owner(owner);
+            local.guard.allows(&creator, Operation::Write, Resource::Topic(topic))
+                || is_operator(local, &creator)
+                || creator_of(&local.metadata().state(), topic)
+                    .is_some_and(|it| it.identity == owner.identity)
         }
         None => dead_topic(&queue.settings).is_some(),
     }
+}
+
+/// Returns the user who has created a topic as a Service Bus queue. The user of a deployment often
+/// loses its permissions afterwards.
+fn creator_of<'a>(state: &'a State, topic: &str) -> Option<&'a Owner> {
+    let name = state.topic(topic)?.settings.get(CREATED_FOR)?;
+    let queue = state.queues().get(name)?;
+    // Another user becomes the owner by redirecting the dead letters.
+    if dead_topic(&queue.settings)? != topic_of(&format!("{name}{DEAD_LETTERS}")) {
+        return None;
+    }
+    queue.owners.dead_topic.as_ref()
 }
 
 /// Describes the labels of a queue that were never checked, or that are suspended and why.
