@@ -6,6 +6,7 @@ import socket
 import ssl
 import subprocess
 import threading
+from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
@@ -83,6 +84,18 @@ def test_dead_letter_needs_the_permissions_of_the_user_who_has_set_the_exchange(
         wait_for(lambda: ready(admin, queue) == 1)
     assert drain(admin, "payments") == []
     assert f"shop.declared: {EXCHANGE}=, {KEY}=payments: " in str(node.affected("dead-letters-held"))
+
+
+def test_label_with_a_schema_needs_describe_for_it(node):
+    def label(schema):
+        path = f"projects/p/schemas/{schema}".encode()
+        return f"--config label.pubsub.schema={b64encode(bytes([10, len(path)]) + path).decode()}"
+
+    node.tenant("kiosk").connection.close()
+    login = password_login("kiosk")
+    node.run(f"topic create kiosk.own --replicas 1 {label('kiosk.schema')}", login)
+    for line in f"create kiosk.new --replicas 1 {label('secret')}", f"alter kiosk.own {label('secret@revision')}":
+        assert "secret@p" in node.run(f"topic {line}", login, code=1)
 
 
 def test_expired_message_waits_until_the_owner_has_the_permission(node):

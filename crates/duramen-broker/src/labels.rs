@@ -3,6 +3,7 @@
 //! Every listener can write labels. A label that routes messages or lets a node delete a topic
 //! therefore needs the same permission as the call that has this effect.
 
+pub mod pubsub;
 pub mod servicebus;
 
 use duramen_metadata::{
@@ -141,7 +142,7 @@ pub(crate) fn authorize_leftovers(
     Ok(())
 }
 
-/// Authorizes the labels that let a node delete an existing topic.
+/// Authorizes the schema of an existing topic, and the labels that let a node delete it.
 pub(crate) fn authorize_topic_labels(
     local: &ServingNode,
     caller: &Caller,
@@ -149,6 +150,7 @@ pub(crate) fn authorize_topic_labels(
     set: &Settings,
 ) -> Result<(), BrokerError> {
     let Some(topic) = local.metadata().state().topic(name).cloned() else { return Ok(()) };
+    pubsub::authorize_schema(local, caller, &topic.settings, set)?;
     let deletes = changed(&topic.settings, set)
         .any(|(key, _)| matches!(key, TEMPORARY | CREATED_FOR | RETIRED));
     if !deletes || is_operator(local, caller) {

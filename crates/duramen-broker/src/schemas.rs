@@ -29,7 +29,7 @@ use tokio::time::timeout;
 
 use self::copy::RegistryCopy;
 use self::slots::{SharedSlots, Slot};
-use crate::access::authorize::{Caller, Operation};
+use crate::access::authorize::{Caller, Operation, topic_of_subject};
 use crate::access::gate::Gate;
 use crate::access::serving_node::ServingNode;
 use crate::access::session::Session;
@@ -195,7 +195,7 @@ impl Schemas {
         subject: &str,
         schema: &Schema,
     ) -> Result<&Arc<ServingNode>, SchemaError> {
-        let local = self.gate.admit(caller, Operation::Describe, permissions::topic_of(subject))?;
+        let local = self.gate.admit(caller, Operation::Describe, topic_of_subject(subject))?;
         schema.check_size()?;
         permissions::authorize_references(&self.gate.guard, caller, schema)?;
         Ok(local)

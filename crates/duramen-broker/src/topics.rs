@@ -138,6 +138,12 @@ impl Topics {
     ) -> Result<(TopicDescription, MetadataIndex), BrokerError> {
         let name = request.name.clone();
         let local = self.gate.admit(session, Operation::Create, Resource::Topic(&name))?;
+        crate::labels::pubsub::authorize_schema(
+            local,
+            session,
+            &Settings::new(),
+            &request.settings,
+        )?;
         self.check_tier(&request.settings)?;
         let command = {
             let state = local.metadata().state();

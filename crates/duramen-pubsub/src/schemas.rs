@@ -1,5 +1,6 @@
 //! The schema `projects/P/schemas/S` is the subject `S@P` of the registry, and its revisions are versions.
 
+use duramen_broker::labels::pubsub;
 use duramen_broker::{BrokerError, Session, hashed_id};
 use duramen_schema::{
     Change, Deletion, Outcome, Registered, Schema, SchemaType, Shown, Validator, Version,
@@ -18,7 +19,7 @@ use crate::v1::{self, SchemaView};
 fn parse(path: &str) -> Result<(String, &str), CallError> {
     let (path, revision) = path.split_once('@').unwrap_or((path, ""));
     let (project, id) = names::parse(SCHEMAS, path)?;
-    Ok((format!("{id}@{}", project.0), revision))
+    Ok((pubsub::subject(project.0, id), revision))
 }
 
 /// Clients cache schemas by this id. The registry reuses the numbers of versions, but no schema's id.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+pub(crate) use duramen_broker::labels::pubsub::SCHEMA as SETTINGS;
 use duramen_broker::{Operation, PlainRecord, Resource, Session};
 use duramen_metadata::Topic;
 use duramen_schema::{Budget, Encoding, Registered, Schema, Validator};
@@ -13,9 +14,6 @@ use crate::error::{CallError, is_set};
 use crate::schemas::{self, Revisions, revision_id};
 use crate::v1::validate_message_request::SchemaSpec;
 use crate::{labels, limits, v1};
-
-/// The label with a topic's `schema_settings`.
-pub(crate) const SETTINGS: &str = "label.pubsub.schema";
 
 /// The parts of these settings that an update can name.
 pub(crate) const FIELDS: [&str; 4] = [

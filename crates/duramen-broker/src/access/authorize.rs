@@ -250,6 +250,13 @@ impl Guard {
     }
 }
 
+/// Returns the topic `T` for the subjects `T-key` and `T-value`. For other subjects, returns the
+/// topic with the subject's name, which need not exist.
+pub(crate) fn topic_of_subject(subject: &str) -> Resource<'_> {
+    let topic = subject.strip_suffix("-value").or_else(|| subject.strip_suffix("-key"));
+    Resource::Topic(topic.unwrap_or(subject))
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::Duration;

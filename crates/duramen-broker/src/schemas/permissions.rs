@@ -3,15 +3,8 @@
 
 use duramen_schema::{Change, Deletion, Schema};
 
-use crate::access::authorize::{Caller, Guard, Operation, Resource};
+use crate::access::authorize::{Caller, Guard, Operation, Resource, topic_of_subject};
 use crate::error::BrokerError;
-
-/// Returns the topic `T` for the subjects `T-key` and `T-value`. For other subjects, returns the
-/// topic with the subject's name, which need not exist.
-pub(super) fn topic_of(subject: &str) -> Resource<'_> {
-    let topic = subject.strip_suffix("-value").or_else(|| subject.strip_suffix("-key"));
-    Resource::Topic(topic.unwrap_or(subject))
-}
 
 /// Authorizes a change. The node that the client called must also audit it.
 pub(crate) fn authorize(
@@ -33,7 +26,11 @@ pub(crate) fn authorize(
             Operation::Write
         }
     };
-    guard.authorize_quietly(caller, operation, change.subject().map_or(Resource::Cluster, topic_of))
+    guard.authorize_quietly(
+        caller,
+        operation,
+        change.subject().map_or(Resource::Cluster, topic_of_subject),
+    )
 }
 
 /// A check of a schema reveals the types in the schemas that it refers to.
@@ -42,7 +39,7 @@ pub(super) fn authorize_references(
     caller: &Caller,
     schema: &Schema,
 ) -> Result<(), BrokerError> {
-    let mut topics = schema.references.iter().map(|it| topic_of(&it.subject));
+    let mut topics = schema.references.iter().map(|it| topic_of_subject(&it.subject));
     topics.try_for_each(|topic| guard.authorize(caller, Operation::Describe, topic))
 }
 

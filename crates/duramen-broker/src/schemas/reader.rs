@@ -7,8 +7,7 @@ use duramen_schema::{
 };
 
 use super::SchemaError;
-use super::permissions::topic_of;
-use crate::access::authorize::{Caller, Guard, Operation, Resource};
+use crate::access::authorize::{Caller, Guard, Operation, Resource, topic_of_subject};
 use crate::error::BrokerError;
 
 /// The registry at one moment, as a caller may see it.
@@ -21,11 +20,11 @@ pub struct SchemaReader<'a> {
 
 impl SchemaReader<'_> {
     fn is_visible(&self, subject: &str) -> bool {
-        self.guard.allows(self.caller, Operation::Describe, topic_of(subject))
+        self.guard.allows(self.caller, Operation::Describe, topic_of_subject(subject))
     }
 
     fn authorize(&self, subject: &str) -> Result<(), BrokerError> {
-        self.guard.authorize(self.caller, Operation::Describe, topic_of(subject))
+        self.guard.authorize(self.caller, Operation::Describe, topic_of_subject(subject))
     }
 
     /// Returns the visible subjects with a prefix, in order.
