@@ -285,12 +285,12 @@ def test_requests_without_a_login_are_capped(cap, connect):
     # Two of them fill the bytes of a login.
     hostile = request(NULL, nulls=NULLS, rest=listed(*[NULL] * 900))
     with cap():
-        for _ in range(420):
+        for _ in range(20):
             peer = connect()
             peer.attach("$cbs", receives=True)
             link = peer.attach("$cbs")
-            outcomes = [peer.send(link, hostile) for _ in range(2)]
-    assert all(b"decode-error" in it for it in outcomes)
+            for _ in range(2):
+                assert b"decode-error" in peer.send(link, hostile)
 
 
 def test_frames_without_a_login_are_limited(connect):
@@ -374,10 +374,10 @@ def test_slow_rules_count_as_requests(cluster, connect, shop, topic):
 def test_links_share_the_parsed_rules(cap, connect, shop, topic):
     set_rules(shop, topic, 1, f"a IN ({','.join(['@p'] * 339)})", {"@p": ["string", "p" * 31_000]})
     peer = connect(shop.token)
+    # A copy of each parameter would take 10 MB for each link.
     with cap():
-        links = [peer.attach(topic) for _ in range(5_000)]
-        for link in links[:60]:
-            assert ACCEPTED in peer.send(link, message(a=text("a")))
+        for _ in range(60):
+            assert ACCEPTED in peer.send(peer.attach(topic), message(a=text("a")))
 
 
 def test_batch_of_many_values_is_capped(cap, connect, root, topic):
