@@ -159,6 +159,29 @@ def test_references_count_with_their_parsed_size(node, subject):
     assert status == 422 and "with its references" in text
 
 
+def deep_objects(count):
+    """Each takes 2 kB when it is parsed."""
+    return [{"": {"": {"": {"": {"": 0}}}}}] * count
+
+
+def test_large_schemas_are_compared_one_at_a_time(node, subject):
+    schema = {"a": deep_objects(15_000)}
+    assert register(node.shop, subject, schema)[0] == 200
+    node.restart()
+    with node.growth_capped(140), ThreadPoolExecutor() as threads:
+        assert set(threads.map(lambda api: check(api, subject, schema)[0], [node.shop, node.shop, node.admin])) == {200}
+
+
+def test_large_definitions_are_imported_one_at_a_time(node):
+    def send(number):
+        hosts = [{"name": f"{number}-{it}", "arguments": deep_objects(1_000)} for it in range(10)]
+        return call(node.admin, "POST", "/api/definitions", {"vhosts": hosts})[0]
+
+    node.restart()
+    with node.growth_capped(80), ThreadPoolExecutor(8) as threads:
+        assert set(threads.map(send, range(8))) == {200}
+
+
 def test_stored_costly_schema_is_served_and_can_be_replaced(node, subject):
     assert call(node.admin, "PUT", f"/mode/{subject}-value", {"mode": "IMPORT"})[0] == 200
     stored = ["message A { int32 a = 1; int32 a = 1; }", SCHEMAS["scopes"][1], SCHEMAS["cases"][1]]

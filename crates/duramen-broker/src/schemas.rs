@@ -69,11 +69,12 @@ pub struct Schemas {
 impl Schemas {
     pub(crate) fn new(gate: Arc<Gate>, log: Arc<Log>) -> Self {
         let tasks = &gate.env.tasks;
+        let large_work = Arc::default();
         Self {
             copy: Mutex::default(),
             turn: Mutex::default(),
-            plans: SharedSlots::new(tasks.clone(), 1),
-            checks: SharedSlots::new(tasks.clone(), limits::SCHEMA_CHECKS_IN_PARALLEL),
+            plans: SharedSlots::new(tasks.clone(), 1, Arc::clone(&large_work)),
+            checks: SharedSlots::new(tasks.clone(), limits::SCHEMA_CHECKS_IN_PARALLEL, large_work),
             gate,
             log,
         }

@@ -4,7 +4,8 @@ use std::sync::{Arc, Weak};
 
 use crate::error::RegistryError;
 use crate::json::JsonSize;
-use crate::limits::{STEPS_MAX, VALIDATION_STEPS};
+use crate::large_work::{LargeWork, Turn};
+use crate::limits::{LARGE_WORK_BYTES, STEPS_MAX, VALIDATION_STEPS};
 
 /// Bytes of text that count as one step.
 const TEXT_BYTES_PER_STEP: usize = 16;
@@ -17,6 +18,11 @@ const TREE_BYTES_PER_STEP: usize = 400;
 pub struct Budget {
     steps: usize,
     lifeline: Option<Weak<()>>,
+    /// The estimated memory of all schemas that were parsed.
+    parsed_bytes: usize,
+    /// The queue to join when that memory becomes large.
+    large_work: Option<Arc<LargeWork>>,
+    turn: Option<Turn>,
 }
 
 /// A request holds this while it waits for work on another thread. Dropping it ends that work.
@@ -24,10 +30,14 @@ pub struct Budget {
 pub struct Lifeline(Arc<()>);
 
 impl Lifeline {
-    /// Returns the budget for the request's schemas.
+    /// Returns the budget for the request's schemas. Work with it may block its thread.
     #[must_use]
-    pub fn budget(&self) -> Budget {
-        Budget { steps: STEPS_MAX, lifeline: Some(Arc::downgrade(&self.0)) }
+    pub fn budget(&self, large_work: &Arc<LargeWork>) -> Budget {
+        Budget {
+            lifeline: Some(Arc::downgrade(&self.0)),
+            large_work: Some(Arc::clone(large_work)),
+            ..Budget::new()
+        }
     }
 }
 
@@ -45,13 +55,13 @@ impl Budget {
     }
 
     pub(crate) const fn of(steps: usize) -> Self {
-        Self { steps, lifeline: None }
+        Self { steps, lifeline: None, parsed_bytes: 0, large_work: None, turn: None }
     }
 
     /// Returns the budget for checking all messages of the same request.
     #[must_use]
     pub fn for_messages(&self) -> Self {
-        Self { steps: VALIDATION_STEPS, lifeline: self.lifeline.clone() }
+        Self { lifeline: self.lifeline.clone(), ..Self::of(VALIDATION_STEPS) }
     }
 
     /// Whether no step is left.
@@ -71,6 +81,16 @@ impl Budget {
         }
         self.steps -= steps;
         Ok(())
+    }
+
+    /// Counts the memory of a schema before it is parsed. Large work waits for its turn.
+    pub(crate) fn reserve(&mut self, bytes: usize) -> Result<(), RegistryError> {
+        self.parsed_bytes += bytes;
+        if self.parsed_bytes > LARGE_WORK_BYTES && self.turn.is_none() {
+            self.turn = self.large_work.as_ref().map(LargeWork::wait_for_turn);
+        }
+        // The request may have ended meanwhile.
+        self.spend(0)
     }
 
     /// Fails all further steps, so that a costly schema is not skipped like an unreadable one.
@@ -95,7 +115,8 @@ impl Budget {
     /// Parses JSON. The parser rejects more than 127 levels, which bounds every recursion over the
     /// result.
     pub(crate) fn parse(&mut self, text: &str) -> Result<serde_json::Value, RegistryError> {
-        self.read_json(text.as_bytes())?;
+        let size = self.read_json(text.as_bytes())?;
+        self.reserve(text.len() + size.tree_bytes())?;
         serde_json::from_str(text).map_err(RegistryError::invalid)
     }
 }

@@ -13,6 +13,10 @@ pub const TREE_BYTES_MAX: usize = 32 << 20;
 /// The same for a JSON schema with those that it refers to. A comparison holds two such sets.
 pub const DOCUMENTS_BYTES_MAX: usize = 2 * TREE_BYTES_MAX;
 
+/// Memory of the parsed schemas of a request above which it waits for other such requests. Schemas
+/// with a few thousand fields stay below it.
+pub(crate) const LARGE_WORK_BYTES: usize = 16 << 20;
+
 /// Schemas that one schema refers to, directly or indirectly.
 pub const REFERENCES_MAX: usize = 100;
 
@@ -41,9 +45,11 @@ pub const SKIPPED_IDS: u32 = 1_000_000;
 /// Length of a full name in an Avro schema. Names are compared often.
 pub const AVRO_NAME_BYTES_MAX: usize = 512;
 
-/// Declarations of a Protobuf schema and its imports, as estimated before they are parsed. Each
-/// takes about a kilobyte.
+/// Declarations of a Protobuf schema and its imports, as estimated before they are parsed.
 pub const PROTOBUF_PARTS_MAX: usize = 50_000;
+
+/// Memory of each of these declarations.
+pub(crate) const PROTOBUF_PART_BYTES: usize = 1_500;
 
 /// Length of the full name of a Protobuf type. Each of its fields has a copy.
 pub const PROTOBUF_NAME_BYTES_MAX: usize = 512;

@@ -24,7 +24,7 @@ pub(crate) use self::decode::{decode, memory_bytes};
 pub(crate) use self::message::check_message;
 use crate::budget::Budget;
 use crate::error::RegistryError;
-use crate::limits::PROTOBUF_PARTS_MAX;
+use crate::limits::{PROTOBUF_PART_BYTES, PROTOBUF_PARTS_MAX};
 use crate::schema::Source;
 
 /// Parses a schema after those that it imports. Returns `None` if it may be valid, but cannot be
@@ -37,9 +37,12 @@ pub(crate) fn parse(
     sources.iter().try_for_each(|it| budget.read(it.text))?;
     let (mut files, mut parts) =
         (Files { pool: DescriptorPool::global(), exports: BTreeMap::new() }, 0);
-    let Some(file) = read(own, &mut parts)? else { return Ok(None) };
+    let Some(file) = read(own, &mut parts, budget)? else { return Ok(None) };
     let has_imports = imports.iter().all(|it| {
-        read(it, &mut parts).ok().flatten().is_some_and(|file| files.add(file, budget) == Ok(true))
+        read(it, &mut parts, budget)
+            .ok()
+            .flatten()
+            .is_some_and(|file| files.add(file, budget) == Ok(true))
     });
     // This also fails if an import has used up the budget.
     budget.spend(1 + 4 * parts)?;
@@ -98,12 +101,14 @@ impl Files {
 fn read(
     source: &Source<'_>,
     parts: &mut usize,
+    budget: &mut Budget,
 ) -> Result<Option<FileDescriptorProto>, RegistryError> {
     let mut count = |more: usize| {
         *parts += more;
-        (*parts <= PROTOBUF_PARTS_MAX)
-            .then_some(())
-            .ok_or_else(|| RegistryError::invalid("it has too many declarations"))
+        if *parts > PROTOBUF_PARTS_MAX {
+            return Err(RegistryError::invalid("it has too many declarations"));
+        }
+        budget.reserve(more * PROTOBUF_PART_BYTES)
     };
     if let Some(bytes) = descriptor_bytes(source.text) {
         // The tag of every nested part starts with such a byte.
@@ -131,7 +136,7 @@ pub(crate) fn descriptor_bytes(text: &str) -> Option<Vec<u8>> {
 /// Returns the descriptor of a parsed text in Base64, with its imports as they were written.
 pub(crate) fn serialize(file: &FileDescriptor, text: &str) -> Result<String, RegistryError> {
     let FileDescriptorProto { dependency, public_dependency, weak_dependency, .. } =
-        read(&Source { name: file.name(), text }, &mut 0)?.unwrap_or_default();
+        read(&Source { name: file.name(), text }, &mut 0, &mut Budget::new())?.unwrap_or_default();
     let file = FileDescriptorProto {
         dependency,
         public_dependency,

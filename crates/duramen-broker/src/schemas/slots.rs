@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use duramen_env::Tasks;
 use duramen_env::panics::lock;
-use duramen_schema::{Budget, Lifeline};
+use duramen_schema::{Budget, LargeWork, Lifeline};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::compute::ComputeSlots;
@@ -15,30 +15,37 @@ use crate::compute::ComputeSlots;
 pub(super) struct SharedSlots {
     all: ComputeSlots,
     per_user: usize,
+    large_work: Arc<LargeWork>,
     users: Mutex<BTreeMap<String, Arc<Semaphore>>>,
 }
 
 /// A user's right to one slot.
 pub(super) struct Share<'a> {
-    all: &'a ComputeSlots,
+    slots: &'a SharedSlots,
     permit: Arc<Option<OwnedSemaphorePermit>>,
 }
 
 pub(super) struct Slot<'a> {
     thread: crate::compute::Slot<'a>,
+    large_work: &'a Arc<LargeWork>,
     permit: Arc<Option<OwnedSemaphorePermit>>,
 }
 
 impl SharedSlots {
-    pub(super) fn new(tasks: Tasks, per_user: usize) -> Self {
-        Self { all: ComputeSlots::new(tasks, per_user + 1), per_user, users: Mutex::default() }
+    pub(super) fn new(tasks: Tasks, per_user: usize, large_work: Arc<LargeWork>) -> Self {
+        Self {
+            all: ComputeSlots::new(tasks, per_user + 1),
+            per_user,
+            large_work,
+            users: Mutex::default(),
+        }
     }
 
     /// Waits behind the user's earlier requests.
     pub(super) async fn share(&self, user: &str) -> Share<'_> {
         // The semaphore is never closed.
         let permit = self.queue_of(user).acquire_owned().await.ok();
-        Share { all: &self.all, permit: Arc::new(permit) }
+        Share { slots: self, permit: Arc::new(permit) }
     }
 
     pub(super) async fn reserve(&self, user: &str) -> Slot<'_> {
@@ -55,7 +62,11 @@ impl SharedSlots {
 
 impl<'a> Share<'a> {
     pub(super) async fn reserve(&self) -> Slot<'a> {
-        Slot { thread: self.all.reserve().await, permit: Arc::clone(&self.permit) }
+        Slot {
+            thread: self.slots.all.reserve().await,
+            large_work: &self.slots.large_work,
+            permit: Arc::clone(&self.permit),
+        }
     }
 }
 
@@ -66,9 +77,9 @@ impl Slot<'_> {
         name: &'static str,
         work: impl FnOnce(&mut Budget) -> T + Send + 'static,
     ) -> T {
-        let Self { thread, permit } = self;
+        let Self { thread, large_work, permit } = self;
         let lifeline = Lifeline::default();
-        let mut budget = lifeline.budget();
+        let mut budget = lifeline.budget(large_work);
         let holding_share = move || {
             let _permit = permit;
             work(&mut budget)
