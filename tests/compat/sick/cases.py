@@ -71,30 +71,34 @@ def seconds_to_recover(client, former_rate, start, end):
     return recovered
 
 
-def step_aside(trial, fault, causes, seconds=10):
+def step_aside(trial, fault, causes, seconds=10, burst_bytes=0):
     """Judges the clients and `doctor` while a fault of one node lasts."""
     node = trial.victim
     trial.start(2 * MB * trial.options.rates)
     before = trial.observe(2 * WINDOW_SECONDS)
 
     def led():
-        return sum(it.leader == node.id for it in trial.admin.describe_topic("events").partitions)
+        return [it.id for it in trial.admin.describe_topic("events").partitions if it.leader == node.id]
 
     assert wait(led, PATIENCE), "the node leads nothing"
-    trial.event(f"the fault starts on node {node.id}, which leads {led()} partitions")
+    partitions = led()
+    trial.event(f"the fault starts on node {node.id}, which leads {len(partitions)} partitions")
     with fault, ThreadPoolExecutor() as threads:
         # This changes the metadata, which the sick node may miss.
         creation = threads.submit(command, "topic create later --replicas 2", 2 * seconds)
+        if burst_bytes:
+            trial.write(KafkaWriter, "burst", partitions=partitions[:1], size=LARGE_RECORD, count=burst_bytes // LARGE_RECORD)
         start, _ = trial.observe(seconds)
         doctor = threads.submit(findings, 30)
-        newcomer = trial.write(SdkWriter, "newcomer", "jobs", QUEUE_PARTITIONS, size=100, count=QUEUE_PARTITIONS)
+        trial.write(SdkWriter, "newcomer", "jobs", QUEUE_PARTITIONS, size=100, count=len(QUEUE_PARTITIONS))
         is_ready = node.is_ready()
         _, end = trial.observe(2 * WINDOW_SECONDS)
         for client in trial.clients:
             trial.at_most(f"{client.name}: seconds until its former rate", seconds_to_recover(client, client.rate(*before), start, end), seconds)
             # The rate would hide a few partitions that stay stuck.
-            trial.at_most(f"{client.name}: longest wait of a record, seconds", max(trial.delays(client, start, end - seconds), default=math.inf), seconds)
-        trial.at_least("partitions that a new producer has reached", len(newcomer.places), newcomer.partitions)
+            trial.at_most(f"{client.name}: longest wait of a record, seconds", max(trial.delays(client, start, end, unfinished_at=end), default=math.inf), seconds)
+        for writer in trial.writers[len(trial.producers) :]:
+            trial.at_least(f"{writer.name}: acknowledged records", len(writer.places), writer.count)
         created = creation.result()
         trial.at_least("topics created during the fault", int(bool(created and created.returncode == 0)), 1)
         trial.judge("the sick node is ready", "yes" if is_ready else "no", "no", not is_ready)
@@ -109,7 +113,8 @@ def step_aside(trial, fault, causes, seconds=10):
 
 def disk_hangs(trial):
     """a node's syncs hang"""
-    step_aside(trial, trial.victim.syncs_delayed(FOREVER), ["disk hangs"])
+    # A leader commits through its followers, until the unsynced records fill its memory for a partition.
+    step_aside(trial, trial.victim.syncs_delayed(FOREVER), ["disk hangs"], burst_bytes=60 * MB)
 
 
 def disk_slow(trial):
@@ -158,7 +163,7 @@ def slow_follower(trial):
     peak = 0
     with network.limited(follower, written / 2):
         trial.event(f"node {follower} follows node {partition.leader} at {written / 2 / MB:g} MB/s")
-        writer = trial.write(KafkaWriter, "stream", "short", 1, size=LARGE_RECORD, pace=written / LARGE_RECORD, window=64)
+        writer = trial.write(KafkaWriter, "stream", "short", [0], size=LARGE_RECORD, pace=written / LARGE_RECORD, window=64)
         start = time.monotonic()
         while (end := time.monotonic()) < start + 120 * trial.options.seconds:
             time.sleep(1)

@@ -76,7 +76,7 @@ class Writer(Client):
             key = f"{self.name} {number}".encode()
             # A producer that blocks also delays the records that are due meanwhile.
             self.sent_at[key] = due
-            yield {"value": self.value(number), "key": key, "partition": number % self.partitions}
+            yield {"value": self.value(number), "key": key, "partition": self.partitions[number % len(self.partitions)]}
 
     def acknowledged(self, key, partition, offset):
         self.places[key] = partition, offset

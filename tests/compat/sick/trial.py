@@ -9,7 +9,7 @@ from .nodes import IDS, Node, command, wait
 
 # The time for a step that has no target.
 PATIENCE = 120
-QUEUE_PARTITIONS = 6
+QUEUE_PARTITIONS = range(6)
 
 
 class Trial:
@@ -49,7 +49,7 @@ class Trial:
         self.client = connect()
         self.admin = self.client.admin
         self.create_topic("events", self.options.partitions, config)
-        self.create_topic("jobs", QUEUE_PARTITIONS)
+        self.create_topic("jobs", len(QUEUE_PARTITIONS))
         self.admin.create_queue("jobs", "jobs", config={"start": "earliest"})
         pace = self.options.pace
         size = bytes_per_second / 2 / pace
@@ -62,7 +62,7 @@ class Trial:
         for reader in self.readers:
             reader.start()
         self.clients = self.producers + self.readers
-        assert wait(lambda: all(len(it.sent_at) > it.partitions for it in self.producers), PATIENCE), self.errors()
+        assert wait(lambda: all(len(it.sent_at) > len(it.partitions) for it in self.producers), PATIENCE), self.errors()
         self.settle()
         self.event("the load is steady")
 
@@ -74,7 +74,7 @@ class Trial:
         return json.loads(command(f"topic describe {name} --json", PATIENCE).stdout)["id"]
 
     def write(self, kind, name, topic="events", partitions=None, **options):
-        writer = kind(name, topic, partitions or self.options.partitions, **options)
+        writer = kind(name, topic, partitions or range(self.options.partitions), **options)
         self.writers.append(writer)
         writer.start()
         return writer
@@ -100,10 +100,10 @@ class Trial:
         time.sleep(seconds)
         return start, time.monotonic()
 
-    def delays(self, client, start, end):
-        """Returns how long a client took for each steady record that was due in a period, sorted. It is infinite for unfinished ones."""
+    def delays(self, client, start, end, unfinished_at=math.inf):
+        """Returns how long a client took for each steady record that was due in a period, sorted."""
         sources = [client] if client in self.producers else [it for it in self.producers if it.topic == client.topic]
-        return sorted(client.finished_at.get(key, math.inf) - at for it in sources for key, at in it.sent_at.copy().items() if start <= at < end)
+        return sorted(client.finished_at.get(key, unfinished_at) - at for it in sources for key, at in it.sent_at.copy().items() if start <= at < end)
 
     def p99_ms(self, client, start, end):
         delays = self.delays(client, start, end)
@@ -111,6 +111,9 @@ class Trial:
 
     def finish(self):
         """Checks the records after the fault has ended."""
+        # A busy disk of the machine slows all nodes, and then causes most misses.
+        syncs = [node.metric("log_sync_seconds_sum") / max(1, node.metric("log_sync_seconds_count")) for node in self.nodes if node is not self.victim]
+        self.note("mean sync of a healthy node, ms", 1000 * max(syncs))
         self.event("checking the records")
         for writer in self.writers:
             writer.stop()
