@@ -158,6 +158,18 @@ impl Broker {
         local.awaited().map_or(Ok(()), Err)
     }
 
+    /// Like [`Self::ready`], but also fails while the node is sick. Load balancers should then avoid
+    /// it, although it still serves the clients that come.
+    ///
+    /// # Errors
+    /// Returns the reason.
+    pub fn healthy(&self) -> Result<(), String> {
+        match self.gate.local().ok().and_then(|local| local.sickness()) {
+            Some(sickness) => Err(format!("this node has stepped aside: {sickness}")),
+            None => self.ready(),
+        }
+    }
+
     /// Returns the memory that the clients of all listeners share.
     #[must_use]
     pub const fn client_memory(&self) -> &Arc<ClientMemory> {

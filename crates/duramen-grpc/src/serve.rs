@@ -146,7 +146,7 @@ async fn watch(broker: Arc<Broker>, reporter: HealthReporter) {
     let mut interval = tokio::time::interval(HEALTH_INTERVAL);
     loop {
         interval.tick().await;
-        let status = match broker.ready() {
+        let status = match broker.healthy() {
             Ok(()) => ServingStatus::Serving,
             Err(_) => ServingStatus::NotServing,
         };

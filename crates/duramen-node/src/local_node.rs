@@ -148,9 +148,6 @@ impl LocalNode {
 
     /// Returns what the node is waiting for; `None` once it has caught up.
     pub fn awaited(&self) -> Option<String> {
-        if let Some(sickness) = self.sickness() {
-            return Some(format!("this node has stepped aside: {sickness}"));
-        }
         self.claimed_by().or_else(|| self.unready.borrow().clone())
     }
 

@@ -21,6 +21,8 @@ const CERTIFICATE_DAYS: i64 = 14;
 const CLOCK_MS: u64 = 5_000;
 
 pub(super) fn check(nodes: &[SurveyedNode], findings: &mut Findings) {
+    // Without a majority, the remaining nodes step aside, but nothing is wrong with them.
+    let has_majority = 2 * nodes.iter().filter(|node| node.is_down()).count() < nodes.len();
     for node in nodes {
         let NodeJson { node: id, grpc: address, .. } = &node.listed;
         match (&node.error, &node.report) {
@@ -50,7 +52,9 @@ pub(super) fn check(nodes: &[SurveyedNode], findings: &mut Findings) {
                 check_process(node, report, findings);
             }
         }
-        if let Some(cause) = nodes.iter().find_map(|by| seen(by, *id)?.sickness.as_ref()) {
+        if has_majority
+            && let Some(cause) = nodes.iter().find_map(|by| seen(by, *id)?.sickness.as_ref())
+        {
             findings.add_for(checks::NODE_SICK, Subject::node(*id), format!("node {id}: {cause}"));
         }
         check_connections(node, nodes, findings);

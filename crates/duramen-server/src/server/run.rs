@@ -188,7 +188,7 @@ fn pages(
     metrics: &PrometheusHandle,
 ) -> Arc<Pages> {
     let node = Arc::clone(broker);
-    let ready = Box::new(move || node.get().ok_or("opening the data directory")?.ready());
+    let ready = Box::new(move || node.get().ok_or("opening the data directory")?.healthy());
     let (api, console) =
         (Api::new(config.schema_registry), Console::new(env, config.console.clone()));
     let metrics = metrics.clone();
