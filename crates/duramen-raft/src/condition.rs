@@ -1,10 +1,8 @@
 //! The condition of a node, which its replicas and the other nodes take into account.
 
-use std::time::Duration;
-
 use duramen_proto::internal as pb;
 
-use crate::{DiskRoom, limits};
+use crate::DiskRoom;
 
 /// What limits the work that a node accepts. The default limits nothing.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -19,11 +17,6 @@ impl NodeCondition {
     pub(crate) fn sickness(&self) -> Option<Sickness> {
         Sickness::from_wire(self.health.sickness())
     }
-}
-
-/// Returns how much longer to wait for a node whose timers are this late.
-pub(crate) fn patience(delay_ms: u32) -> Duration {
-    (Duration::from_millis(delay_ms.into()) * limits::PATIENCE_FACTOR).min(limits::PATIENCE_LONGEST)
 }
 
 /// Why a running node should not lead.

@@ -268,7 +268,10 @@ impl RaftGroup {
     /// because retention needs it to free some: while space is short, only a part of the records
     /// that fit into memory may wait for the disk.
     pub(crate) fn stores_records(&self) -> bool {
-        if self.log_memory().received.is_exceeded() {
+        // Large requests are refused earlier. A log that holds none of this memory must go on,
+        // because its next entries may free disk space.
+        let received = &self.log_memory().received;
+        if received.used() / 5 > received.limit() / 4 && self.replica.log.unsynced_bytes() > 0 {
             return false;
         }
         match self.condition.borrow().room {

@@ -20,7 +20,7 @@ pub(crate) use self::copying::CopyHistory;
 pub use self::copying::Copying;
 use self::diagnosis::{Course, Signs};
 pub(crate) use self::syncs::{RunningSync, SyncWatch};
-use crate::condition::{NodeCondition, Sickness, patience};
+use crate::condition::{NodeCondition, Sickness};
 use crate::fail_stop::FailStop;
 use crate::network::Links;
 use crate::registry::RaftGroups;
@@ -101,7 +101,8 @@ impl Monitor {
         self.past.delays.retain(|(at, _)| now < *at + limits::HEALTH_MEMORY);
         let delay_ms =
             self.past.delays.iter().map(|(_, delay)| coarse_ms(*delay)).max().unwrap_or(0);
-        self.past.course.observe(signs.symptom(), patience(delay_ms));
+        links.note_delay(delay_ms);
+        self.past.course.observe(signs.symptom(), links.patience() / 2);
         self.stop_if_failed(signs.oldest_sync);
         // This visits each replica that is behind.
         if self.past.backlogs_at.is_none_or(|at| now >= at + 4 * limits::HEALTH_INTERVAL) {

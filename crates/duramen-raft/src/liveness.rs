@@ -22,6 +22,7 @@ mod leader;
 mod source;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use duramen_types::ReplicaId;
 use tokio::sync::Notify;
@@ -78,8 +79,9 @@ impl Liveness {
     }
 
     /// When a beat has just confirmed a member, if that can replace the heartbeat before a proposal.
-    pub(crate) fn renewed_by_beat(&self, member: ReplicaId) -> Option<Instant> {
+    pub(crate) fn renewed_by_beat(&self, member: ReplicaId, patience: Duration) -> Option<Instant> {
         let confirmed = self.covers.confirmed(member)?;
-        (self.renewals.any() && confirmed.elapsed() < limits::BEAT_RECENT).then_some(confirmed)
+        (self.renewals.any() && confirmed.elapsed() < limits::BEAT_RECENT + patience)
+            .then_some(confirmed)
     }
 }

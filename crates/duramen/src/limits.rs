@@ -9,4 +9,5 @@ pub(crate) const THREADS_MAX: usize = 1_024;
 
 /// Tasks that a busy single thread runs before it looks at sockets and timers: about ten milliseconds.
 /// Tasks that have yielded wait as long, so that started entries finish before new ones get their turn.
-pub(crate) const TASKS_BETWEEN_EVENTS: u32 = 1_023;
+/// The tasks of a debug build take about twenty times as long.
+pub(crate) const TASKS_BETWEEN_EVENTS: u32 = if cfg!(debug_assertions) { 61 } else { 1_023 };

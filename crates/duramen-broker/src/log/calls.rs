@@ -102,7 +102,11 @@ impl Log {
         let local = self.gate.admit_user(caller)?;
         local.metadata().wait_for(name.metadata_index).await?;
         local.authorize_topic(caller, operation, &name.topic, name.topic_id)?;
-        Ok((local, local.find_for_clients(&name.topic, name.topic_id, name.partition)?))
+        let found = local.find_for_clients(&name.topic, name.topic_id, name.partition)?;
+        if let Some(handle) = local.replicas.get(found.id) {
+            handle.group.wait_for_read_lease().await;
+        }
+        Ok((local, found))
     }
 
     /// Returns the records of fetched batches in plain form, as many as fit into a response.

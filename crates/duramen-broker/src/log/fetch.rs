@@ -362,14 +362,14 @@ impl Reader {
         let deadline = Instant::now() + wanted.wait_max.min(limits::FETCH_WAIT_MAX);
         let mut progress = self.handle.group.progress();
         loop {
-            self.lease()?;
+            self.wait_for_lease().await?;
             let mut now = self.visible(*progress.borrow_and_update());
             self.check_range(offset, now)?;
             let (mut read, mut bytes) = (None, 0);
             if offset < self.end(&now) {
                 bytes = read.insert(self.read(offset, bytes_max, account).await?).1.bytes();
                 // The wait for memory may have taken long.
-                self.lease()?;
+                self.wait_for_lease().await?;
                 now = self.visible(*progress.borrow_and_update());
                 metrics::read(bytes);
             }
@@ -380,7 +380,7 @@ impl Reader {
             }
             drop(read);
             // A change of leader changes the progress or ends the lease.
-            let wait = deadline.min(Instant::now() + self.lease()?);
+            let wait = deadline.min(Instant::now() + self.lease().unwrap_or_default());
             if let Ok(Err(_)) = tokio::time::timeout_at(wait, progress.changed()).await {
                 return Err(BrokerError::NoLeader);
             }
@@ -431,6 +431,15 @@ impl Reader {
             });
         }
         Ok(())
+    }
+
+    /// Like [`Self::lease`], but waits for the renewal of a busy leader.
+    pub(crate) async fn wait_for_lease(&self) -> Result<Duration, BrokerError> {
+        if let Ok(left) = self.lease() {
+            return Ok(left);
+        }
+        self.group().wait_for_read_lease().await;
+        self.lease()
     }
 
     /// Returns how long this replica may serve reads in the term in which the reader was opened.

@@ -243,7 +243,7 @@ impl Reader {
         account: &Account,
         may_wait: bool,
     ) -> Result<Fetched, BrokerError> {
-        self.lease()?;
+        self.wait_for_lease().await?;
         let now = self.progress();
         self.check_range(offset, now)?;
         if offset >= self.end(&now) || bytes_max == 0 || self.nearer_kafka_node().is_some() {
@@ -254,7 +254,7 @@ impl Reader {
             false => self.read_now(offset, bytes_max, account).await?,
         };
         // The lease may have expired during the wait for memory.
-        self.lease()?;
+        self.wait_for_lease().await?;
         let Some((_, charge)) = &read else { return Ok(self.fetched(offset, now, None)) };
         metrics::read(charge.bytes());
         // The read includes records that were committed in the meantime.

@@ -1,7 +1,5 @@
 //! When a replica campaigns, and when it may vote.
 
-use std::time::Duration;
-
 use duramen_env::panics::lock;
 use duramen_env::planted::{Planted, is_planted};
 use duramen_types::ReplicaId;
@@ -12,7 +10,6 @@ use openraft::raft::VoteRequest;
 use tokio::time::Instant;
 
 use super::RaftGroup;
-use crate::condition::patience;
 use crate::liveness::Mark;
 use crate::types::{GroupId, RaftNodeId, TypeConfig, Vote};
 use crate::{limits, metrics};
@@ -66,8 +63,10 @@ impl RaftGroup {
         let place = if retry.is_some() { 0 } else { self.place(voters, &vote, heard.is_some()) };
         let wait = limits::ELECTION_TIMEOUT_MIN + limits::SUCCESSOR_DELAY.saturating_mul(place);
         let mut due = silent_since + wait.min(limits::ELECTION_TIMEOUT_MAX);
-        if heard.is_some() {
-            due += self.patience_with(ReplicaId::new(vote.leader_id.voted_for));
+        // A node that has ended closes its link, and is replaced as fast as ever.
+        let leader = self.node_of(ReplicaId::new(vote.leader_id.voted_for));
+        if heard.is_some() && leader.is_some_and(|node| self.links.is_up(node)) {
+            due += self.links.patience();
         }
         due = due.max(retry.unwrap_or(due));
         if self.condition.borrow().is_stopping {
@@ -78,16 +77,6 @@ impl RaftGroup {
             due += 2 * limits::ELECTION_TIMEOUT_MAX;
         }
         Some(Candidacy { due, is_reserve: place > 0, is_retry: retry.is_some() })
-    }
-
-    /// How much longer a leader may be silent because its node or this one lacks CPU time. An election
-    /// would only add work. A node that has ended closes its link, and is replaced as fast as ever.
-    pub(super) fn patience_with(&self, leader: ReplicaId) -> Duration {
-        let Some(node) = self.node_of(leader).filter(|node| self.links.is_up(*node)) else {
-            return Duration::ZERO;
-        };
-        let other_ms = self.links.health(node).map_or(0, |health| health.delay_ms);
-        patience(other_ms.max(self.condition.borrow().health.delay_ms))
     }
 
     /// Returns how many voters campaign before this one. A silent leader is not counted. After a

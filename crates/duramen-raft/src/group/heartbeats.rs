@@ -38,17 +38,18 @@ impl RaftGroup {
         };
         let reachable = self.reachable_members(&matched, round.beats);
         let (working_for, stalled_for) = self.note_work(visits, now, !reachable.is_empty());
+        let patience = self.links.patience();
         // Everything depends on the metadata, so its heartbeats never stop.
         let may_cover = self.id() != GroupId::Metadata
             && !self.is_handed_over(vote.leader_id.term)
-            && (stalled_for < limits::LEADER_STALL_MAX
-                || stalled_for < limits::LEADER_STALL_MAX + self.patience_with(self.replica()));
+            && stalled_for < limits::LEADER_STALL_MAX + patience;
         covers.retain(|id| {
             may_cover && matched.contains_key(&id.get()) && self.acknowledged.is_trusted(id)
         });
 
         let is_in_use = visits.is_in_use(now);
-        let is_slow = working_for >= limits::HEARTBEAT_INTERVAL && !self.is_answered();
+        let late = limits::HEARTBEAT_INTERVAL + patience / 4;
+        let is_slow = working_for >= late && self.answered_ago().is_none_or(|ago| ago >= late);
         let is_changing = !self.is_membership_settled() || !self.is_voter();
         let is_urgent = is_slow || is_changing || !may_cover;
         let may_send = is_urgent || is_in_use || *round.heartbeats > 0;
@@ -172,11 +173,6 @@ impl RaftGroup {
             && self.replica.has(last)
     }
 
-    /// Whether openraft has had a response from a majority within the last heartbeat interval.
-    fn is_answered(&self) -> bool {
-        self.answered_ago().is_some_and(|ago| ago < limits::HEARTBEAT_INTERVAL)
-    }
-
     /// Like [`Self::prepare_proposal`], but members that have just answered a beat need no heartbeat.
     pub(super) async fn prepare_write(&self) -> Waiter {
         let _renewal = self.replica.liveness.renewals.enter();
@@ -189,7 +185,9 @@ impl RaftGroup {
         let demand = self.demand.enter();
         self.replica.liveness.attention.mark(Mark::Check);
         let is_stale = || self.answered_ago().is_some_and(|ago| ago >= limits::LEASE_RENEWAL);
-        if is_stale() && self.has_applied_all() && self.has_majority(|it| self.links.answers(it)) {
+        // On a busy node, the answers to entries in flight may be too late to renew it.
+        let needs_round = || self.has_applied_all() || !self.links.patience().is_zero();
+        if is_stale() && needs_round() && self.has_majority(|it| self.links.answers(it)) {
             let renewed = async {
                 let mut metrics = self.raft.metrics();
                 let triggered = self.raft.trigger().heartbeat().await;

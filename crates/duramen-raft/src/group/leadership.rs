@@ -91,6 +91,23 @@ impl RaftGroup {
         (!left.is_zero()).then_some((term, left))
     }
 
+    /// Waits while the read lease has probably lapsed only because nodes are busy. An error would make
+    /// each reader of each partition search for another leader.
+    pub async fn wait_for_read_lease(&self) {
+        let started = Instant::now();
+        loop {
+            let patience = self.links.patience();
+            let lapsed = limits::READ_LEASE..limits::READ_LEASE + patience;
+            if started.elapsed() >= patience
+                || !self.lease_age().is_some_and(|age| lapsed.contains(&age))
+                || self.is_handed_over(self.status().term.get())
+            {
+                return;
+            }
+            Box::pin(tokio::time::sleep(limits::HEARTBEAT_INTERVAL)).await;
+        }
+    }
+
     /// Waits until this leader has the lease that openraft requires for
     /// proposals. Returns the time until which proposals need no further wait.
     ///
@@ -100,7 +117,8 @@ impl RaftGroup {
         let _demand = self.prepare_write().await;
         let mut metrics = self.raft.metrics();
         let silent_for = self.led_ago().unwrap_or(Duration::MAX);
-        let until = Instant::now() + limits::MAJORITY_SILENCE_MAX.saturating_sub(silent_for);
+        let silence_max = limits::MAJORITY_SILENCE_MAX + self.links.patience();
+        let until = Instant::now() + silence_max.saturating_sub(silent_for);
         loop {
             let now = Instant::now();
             let Some(answered_ago) = self.answered_ago() else { return now };

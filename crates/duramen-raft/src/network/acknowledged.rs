@@ -14,6 +14,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
 
 use duramen_env::panics::poisoned;
 use duramen_types::{LogIndex, ReplicaId, Term};
@@ -189,12 +190,18 @@ impl Acknowledged {
     }
 
     /// Records that a beat, sent at this time, was answered for a replica. Returns `false` if that
-    /// proves too little, because a request is unanswered or the replica has lost entries.
-    pub(super) fn confirmed(&self, to: ReplicaId, vote: &Vote, sent: Instant) -> bool {
+    /// proves too little, because a request is overdue or the replica has lost entries.
+    pub(super) fn confirmed(
+        &self,
+        to: ReplicaId,
+        vote: &Vote,
+        sent: Instant,
+        patience: Duration,
+    ) -> bool {
         let mut memory = self.lock();
         let is_enough = memory.term == vote.leader_id.term
             && memory.trust(to).is_ok()
-            && !memory.unanswered.contains_key(&to);
+            && memory.unanswered.get(&to).is_none_or(|since| since.elapsed() < patience);
         if is_enough {
             memory.answered.entry(to).and_modify(|latest| *latest = sent.max(*latest));
         }

@@ -248,9 +248,15 @@ impl GroupNetwork {
 
     async fn heartbeat(&self, request: AppendEntriesRequest<TypeConfig>) -> Outcome {
         let link = self.link(pb::LinkClass::Urgent)?;
-        let beat = self.replica.liveness.renewed_by_beat(self.target.to).filter(|_| link.is_up());
-        if beat.is_some_and(|sent| self.acknowledged.confirmed(self.target.to, &request.vote, sent))
-        {
+        let patience = self.links.patience();
+        let beat = self
+            .replica
+            .liveness
+            .renewed_by_beat(self.target.to, patience)
+            .filter(|_| link.is_up());
+        if beat.is_some_and(|sent| {
+            self.acknowledged.confirmed(self.target.to, &request.vote, sent, patience)
+        }) {
             return Ok(Ok(request.prev_log_id));
         }
         let asked = self.target.ask(&self.acknowledged, &request);
@@ -311,8 +317,10 @@ impl RaftNetworkV2<TypeConfig> for GroupNetwork {
                     return Ok(futures::stream::empty().boxed());
                 };
                 // openraft sends no other heartbeat to this replica until this one ends.
-                let result =
-                    tokio::time::timeout(limits::HEARTBEAT_INTERVAL, self.heartbeat(request));
+                let result = tokio::time::timeout(
+                    limits::HEARTBEAT_INTERVAL + self.links.patience() / 4,
+                    self.heartbeat(request),
+                );
                 let result = result.await.map_err(|_| unreachable(LATE))??;
                 Ok(futures::stream::iter([Ok(result)]).boxed())
             };

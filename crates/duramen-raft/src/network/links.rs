@@ -1,7 +1,7 @@
 //! The links of this node to all others, and their addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -26,6 +26,8 @@ pub(crate) struct Links {
     pub(super) connected: Arc<Notify>,
     /// Whether so many groups use the links that they should save messages.
     is_crowded: AtomicBool,
+    /// How late the timers of the busiest node are.
+    delay_ms: AtomicU32,
 }
 
 #[derive(Debug)]
@@ -40,7 +42,14 @@ struct Peer {
 impl Links {
     pub(crate) fn new(env: &Env, local: NodeIdentity) -> Self {
         let (connected, is_crowded) = (Arc::default(), AtomicBool::new(false));
-        Self { env: env.clone(), local, peers: Mutex::default(), connected, is_crowded }
+        Self {
+            env: env.clone(),
+            local,
+            peers: Mutex::default(),
+            connected,
+            is_crowded,
+            delay_ms: AtomicU32::new(0),
+        }
     }
 
     /// Records how many replicas of this node are awake.
@@ -50,6 +59,20 @@ impl Links {
 
     pub(crate) fn is_crowded(&self) -> bool {
         self.is_crowded.load(Ordering::Relaxed)
+    }
+
+    /// Records how late the timers of this node are, and compares that with the other nodes.
+    pub(crate) fn note_delay(&self, own_ms: u32) {
+        let peers = self.lock();
+        let others = peers.values().filter_map(|peer| Some(peer.urgent.health()?.delay_ms));
+        self.delay_ms.store(others.fold(own_ms, u32::max), Ordering::Relaxed);
+    }
+
+    /// How much longer than usual an answer may take, because a node lacks CPU time. Elections,
+    /// heartbeats and the retries of clients would only add to its work.
+    pub(crate) fn patience(&self) -> Duration {
+        let delay = Duration::from_millis(self.delay_ms.load(Ordering::Relaxed).into());
+        (delay * limits::PATIENCE_FACTOR).min(limits::PATIENCE_LONGEST)
     }
 
     /// Sets the address of a node and connects to it. A new address replaces the links.

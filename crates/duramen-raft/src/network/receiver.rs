@@ -185,7 +185,7 @@ async fn append_to(
     // A new leader also sends old entries, to find out which of them the replica has.
     let mut records = request.entries.iter().filter(|entry| entry.record_bytes() > 0);
     if !group.stores_records() && records.any(|entry| !group.replica.has(&entry.log_id)) {
-        return refused("the disk is full".to_owned());
+        return refused("the disk is full or too slow".to_owned());
     }
     // This is recorded before the response, which may wait for a slow disk. Requests of an earlier
     // leader do not count.
