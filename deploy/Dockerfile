@@ -1,4 +1,4 @@
-# cargo xtask dist && docker build -t localhost/duramen:0.1.0 target/dist
+# cargo xtask dist && docker build -t localhost/duramen:0.2.0 target/dist
 FROM scratch
 COPY duramen LICENSES /
 COPY ca-certificates.crt /etc/ssl/certs/

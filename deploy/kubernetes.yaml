@@ -132,7 +132,7 @@ spec:
               app.kubernetes.io/instance: duramen
       containers:
         - name: duramen
-          image: localhost/duramen:0.1.0
+          image: localhost/duramen:0.2.0
           args: [server]
           env:
             - name: NAMESPACE

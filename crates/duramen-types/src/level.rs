@@ -10,7 +10,7 @@ use std::fmt;
 ///
 /// | level | allows |
 /// |---|---|
-/// | 0 | Everything that version 0.1.0 reads. A node or a cluster without a level is at 0. |
+/// | 0 | Everything that the first release reads. A node or a cluster without a level is at 0. |
 /// | 1 | Kafka's consumer groups, added partitions, deleted records, removed nodes. |
 /// | 2 | Queues, and calls that a node forwards to a leader. |
 /// | 3 | Users, API keys, ACLs and quotas. |
@@ -28,9 +28,9 @@ use std::fmt;
 pub struct FeatureLevel(u32);
 
 impl FeatureLevel {
-    /// The level of version 0.1.0, which has no feature levels.
+    /// The level of the first release, which has no feature levels.
     pub const BASE: Self = Self(0);
-    /// The level of the version after 0.1.0.
+    /// The level that adds Kafka's consumer groups.
     pub const ONE: Self = Self(1);
     /// The level that adds queues.
     pub const TWO: Self = Self(2);

@@ -230,7 +230,7 @@ pub(crate) fn answer_heartbeats(groups: &Arc<RaftGroups>, batch: pb::HeartbeatBa
         async move { (place, heartbeat(&groups, beat).await) }
     });
     if !in_parts {
-        // The sender is a node of version 0.1.0.
+        // The sender is a node of the first release.
         let all = futures::future::join_all(answers);
         let reply = all.map(move |answers| {
             let results = answers.into_iter().map(|(_, result)| result).collect();
