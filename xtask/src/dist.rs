@@ -26,7 +26,6 @@ pub(crate) fn build(root: &Path) -> Option<PathBuf> {
     let dependencies = format!("{}=/cargo", cargo_home.display());
     // These flags replace those of .cargo/config.toml.
     let flags = [
-        "--cfg=tokio_unstable",
         "-Ctarget-feature=+crt-static",
         &format!("--remap-path-prefix={}=/duramen", root.display()),
         &format!("--remap-path-prefix={dependencies}"),

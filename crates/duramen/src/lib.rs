@@ -29,15 +29,9 @@ fn run() -> Result<(), CliError> {
     // This also applies to the nodes that `dev` and `bench` start.
     duramen_env::raise_open_files();
     duramen_env::use_built_in_resolver();
-    let runtime = threads::scheduler(threads::asynchronous()?)
-        .enable_all()
-        .thread_name("duramen")
-        .build()
+    let runtime = threads::start(threads::asynchronous()?)
         .map_err(|source| CliError::System { action: "start the async runtime", source })?;
     let context = Context::new(&cli.global, cli.load_login(&profile)?);
     let outcome = runtime.block_on(cli.command.run(context.clone()));
-    let outcome = outcome.map_err(|error| runtime.block_on(outage::explain(error, &context)));
-    // An abandoned read from stdin must not keep the process running.
-    runtime.shutdown_background();
-    outcome
+    outcome.map_err(|error| runtime.block_on(outage::explain(error, &context)))
 }

@@ -11,3 +11,6 @@ pub(crate) const THREADS_MAX: usize = 1_024;
 /// Tasks that have yielded wait as long, so that started entries finish before new ones get their turn.
 /// The tasks of a debug build take about twenty times as long.
 pub(crate) const TASKS_BETWEEN_EVENTS: u32 = if cfg!(debug_assertions) { 61 } else { 1_023 };
+
+/// Every so many tasks, a single thread runs one that another thread has woken, such as after a sync.
+pub(crate) const TASKS_BETWEEN_OUTSIDE_TASKS: u32 = 8;

@@ -1,11 +1,14 @@
 //! The threads for asynchronous tasks.
 
 use std::ffi::OsStr;
+use std::io;
 
 use duramen_command::error::CliError;
-use tokio::runtime::Builder;
+use tokio::runtime::{Builder, Handle};
 
 use crate::limits;
+
+const NAME: &str = "duramen";
 
 /// Returns half of the number of cores, unless an environment variable sets another number. The
 /// other half is for disk threads and the system's network stack. With one thread per core, tasks
@@ -19,17 +22,27 @@ pub(crate) fn asynchronous() -> Result<usize, CliError> {
     Ok(choice(chosen.as_deref())?.unwrap_or(cores.div_ceil(2)))
 }
 
-/// Configures the runtime. A single thread runs tasks in the order in which they were woken. It then
-/// does one step for many partitions in a row, which keeps the code cached and fills messages.
-pub(crate) fn scheduler(threads: usize) -> Builder {
-    let mut builder = Builder::new_multi_thread();
-    builder.worker_threads(threads);
+/// Starts the threads, which run until the process ends. An abandoned read from stdin therefore
+/// cannot delay the exit.
+///
+/// A single thread runs tasks in the order in which they were woken. It then does one step for many
+/// partitions in a row, which keeps the code cached and fills messages.
+pub(crate) fn start(threads: usize) -> io::Result<Handle> {
+    let mut builder;
     if threads == 1 {
+        builder = Builder::new_current_thread();
         builder.event_interval(limits::TASKS_BETWEEN_EVENTS);
-        #[cfg(tokio_unstable)]
-        builder.disable_lifo_slot();
+        builder.global_queue_interval(limits::TASKS_BETWEEN_OUTSIDE_TASKS);
+    } else {
+        builder = Builder::new_multi_thread();
+        builder.worker_threads(threads);
     }
-    builder
+    let runtime = builder.enable_all().thread_name(NAME).build()?;
+    let handle = runtime.handle().clone();
+    // The main thread must not run the tasks, because a command may block it with its output.
+    let thread = std::thread::Builder::new().name(NAME.into());
+    thread.spawn(move || runtime.block_on(std::future::pending::<()>()))?;
+    Ok(handle)
 }
 
 /// Parses the variable. Returns `None` if it is empty.
@@ -50,6 +63,19 @@ fn choice(text: Option<&OsStr>) -> Result<Option<usize>, CliError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn single_thread_runs_tasks_in_order_while_the_caller_blocks() {
+        let runtime = start(1).unwrap();
+        let (sender, order) = std::sync::mpsc::sync_channel(3);
+        runtime.spawn(async move {
+            for number in 0..3 {
+                let sender = sender.clone();
+                Handle::current().spawn(async move { sender.send(number) });
+            }
+        });
+        assert_eq!(order.iter().collect::<Vec<_>>(), [0, 1, 2]);
+    }
 
     #[test]
     fn valid_numbers_of_threads_are_accepted() {
