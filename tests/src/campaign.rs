@@ -4,7 +4,7 @@
 //! JSON object with `--json`. For every failure, it prints the cause and a command that repeats it.
 //! It exits with code 1 if anything failed.
 
-use std::io::Write as _;
+use std::io::Write;
 use std::process::ExitCode;
 
 use clap::Args;
@@ -58,11 +58,16 @@ pub struct Finding {
 
 /// Prints the findings and, as the last line, the results. Returns a failure if there are findings.
 pub fn finish(figures: &Figures, findings: &[Finding], json: bool) -> ExitCode {
-    for finding in findings {
-        progress(format_args!("FAILED: {}\n  repeat: {}", finding.what, finding.repeat));
-    }
+    let exit_code = report(findings, &mut std::io::stderr().lock());
     let line = if json { figures.to_json() } else { figures.to_line() };
     drop(writeln!(std::io::stdout().lock(), "{line}"));
+    exit_code
+}
+
+fn report(findings: &[Finding], to: &mut impl Write) -> ExitCode {
+    for finding in findings {
+        drop(writeln!(to, "FAILED: {}\n  repeat: {}", finding.what, finding.repeat));
+    }
     if findings.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
@@ -128,7 +133,9 @@ mod tests {
     #[test]
     fn findings_cause_a_failure() {
         let finding = Finding { what: "lost".into(), repeat: "cargo xtask sim".into() };
-        assert_eq!(finish(&Figures::default(), &[], false), ExitCode::SUCCESS);
-        assert_eq!(finish(&Figures::default(), &[finding], true), ExitCode::FAILURE);
+        let mut printed = Vec::new();
+        assert_eq!(report(&[], &mut printed), ExitCode::SUCCESS);
+        assert_eq!(report(&[finding], &mut printed), ExitCode::FAILURE);
+        assert_eq!(printed, b"FAILED: lost\n  repeat: cargo xtask sim\n");
     }
 }

@@ -47,8 +47,8 @@ struct Arguments {
 async fn main() -> ExitCode {
     let arguments = Arguments::parse();
     if let Err(reason) = FaultFs::available() {
-        progress(format_args!("SKIPPED: {reason}"));
-        return ExitCode::SUCCESS;
+        progress(format_args!("cannot run here: {reason}"));
+        return ExitCode::FAILURE;
     }
     let program = arguments.program.unwrap_or_else(|| {
         let own = std::env::current_exe().unwrap_or_default();
