@@ -6,7 +6,7 @@ use crate::process::{cargo_command, succeeds};
 
 /// A long test program.
 pub(crate) struct Campaign {
-    name: &'static str,
+    pub(crate) name: &'static str,
     binary: &'static str,
     /// Arguments that precede those of the user.
     before: &'static [&'static str],
@@ -17,7 +17,7 @@ const fn campaign(name: &'static str, binary: &'static str) -> Campaign {
     Campaign { name, binary, before: &[], features: "" }
 }
 
-const ALL: [Campaign; 11] = [
+pub(crate) const ALL: [Campaign; 11] = [
     Campaign { before: &["sweep"], ..campaign("sim", "duramen-sim") },
     campaign("crashpoints", "duramen-crashpoints"),
     campaign("corrupt", "duramen-corrupt"),

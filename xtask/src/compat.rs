@@ -38,13 +38,17 @@ variable DURAMEN names the program to test; without it, an optimized one is buil
   rdkafka     the tests of the crate rdkafka; needs a C++ compiler
   librdkafka  the tests of librdkafka; needs a C++ compiler
   sick        slow, hung and returning nodes; runs only if named; needs cc, unshare, ip and tc
+  upgrade     a rolling upgrade under load from the last release, which it builds; runs only if named
   record      records the answers of a real Kafka, with which the suite python compares Duramen's;
               runs only if named; needs Maven
   screenshots takes the pictures in docs/console; runs only if named; needs Chromium
   deploy      packages, image, compose file, chart, systemd unit and alerts; runs only if named;
               needs root on Debian, helm or micromamba, and a static program";
 
-const ALL: &str = "python,python-sdk,java,spring,rabbitmq,clouds,go,node,generated,pubsub-node,sqs-azure,servicebus-samples,servicebus-node,servicebus-java,servicebus-go,tools,frameworks,changelog,rdkafka,librdkafka";
+/// The suites that run by default.
+pub(crate) const ALL: &str = "python,python-sdk,java,spring,rabbitmq,clouds,go,node,generated,pubsub-node,sqs-azure,servicebus-samples,servicebus-node,servicebus-java,servicebus-go,tools,frameworks,changelog,rdkafka,librdkafka";
+
+const LAST_RELEASE: &str = "9ec187b5";
 
 /// Runs the chosen suites, even if one of them fails. Returns whether all passed.
 pub(crate) fn run(root: &Path, arguments: &[String]) -> bool {
@@ -122,6 +126,16 @@ fn suite(root: &Path, name: &str) -> Option<(Vec<Command>, Command)> {
         "sick" => {
             let (install, mut test) = python("-m sick.run");
             test.env("DURAMEN_EXTENSION", extension);
+            (install, test)
+        }
+        "upgrade" => {
+            let (mut install, mut test) =
+                python("-m pytest -q -s test_operations.py -k versions_are_mixed");
+            let release = target_dir(root).join("compat").join(LAST_RELEASE);
+            let mut build = command("", Path::new("bash"), "build-release");
+            build.arg(LAST_RELEASE).arg(&release);
+            install.push(build);
+            test.env("DURAMEN_OLDER", release.join("duramen"));
             (install, test)
         }
         "python-sdk" => python("-m pytest -q -s --confcutdir=. python-sdk"),

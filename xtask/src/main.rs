@@ -6,6 +6,7 @@ mod dist;
 mod go;
 mod grpc;
 mod process;
+mod prove;
 mod python;
 mod steps;
 mod testing;
@@ -21,6 +22,7 @@ usage: cargo xtask COMMAND
   quick   format, tidy, and the tests of the packages with uncommitted changes
   test    all Rust tests, or those whose names contain an argument
   check   all that CI runs: lints, licenses, Rust tests, clients and console; changes no files
+  prove   all that CI does not run, for a given time; prints what has passed at which commit
   compat  the clients of other systems, and deploy/
   dist    write a static program and its packages to target/dist; DURAMEN=PROGRAM skips the build
   fix     format the code and apply clippy's suggestions
@@ -49,6 +51,7 @@ fn main() -> ExitCode {
     let root = root();
     let passed = match (command.as_str(), &arguments[..]) {
         ("compat", arguments) => compat::run(&root, arguments),
+        ("prove", arguments) => prove::run(&root, arguments),
         ("test", filters) => testing::all(&root, filters),
         ("check", []) => steps::run(&root, &steps::CHECK),
         ("dist", []) => dist::run(&root),

@@ -1,0 +1,100 @@
+//! The list of all that CI does not run.
+
+use crate::compat;
+
+/// Each name with its variables and the arguments of `cargo xtask`. `#` stands for a new seed.
+const CAMPAIGNS: [(&str, &str); 23] = [
+    ("sim-log", "sim --seeds 300 --from #000"),
+    ("sim-kafka", "DURAMEN_SIM_KAFKA=1 sim --seeds 300 --from #000"),
+    ("sim-queue", "sim --queue --seeds 300 --from #000"),
+    ("sim-group", "sim --group --seeds 300 --from #000"),
+    ("sim-transactions", "sim --transactions --seeds 300 --from #000"),
+    ("sim-different-nodes", "sim --different-nodes --seeds 300 --from #000"),
+    ("sim-mixed", "sim --mixed --seeds 300 --from #000"),
+    ("sim-amqp", "sim --amqp --seeds 300 --from #000"),
+    ("sim-servicebus", "sim --servicebus --seeds 300 --from #000"),
+    ("crashpoints", "crashpoints --traces 2 --from #"),
+    ("corrupt", "corrupt --files 20000 --from #"),
+    ("chaos", "chaos --rounds 20 --seed #"),
+    ("powercut", "powercut --rounds 20 --seed #"),
+    ("powercut-control", "powercut --control"),
+    ("life", "life --rounds 20 --seed #"),
+    ("groups-churn", "groups churn --records 200000 --seconds 40 --coordinator-kills 5 --seed #"),
+    ("groups-moves", "groups moves"),
+    ("queues", "queues"),
+    ("hostile-grpc", "hostile --minutes 10 --seed #"),
+    ("hostile-kafka", "hostile --kafka --minutes 10 --seed #"),
+    ("fuzz", "fuzz --seconds 30 --seed #"),
+    ("mutants", "mutants --starts 1 --seeds 100"),
+    ("properties", "PROPTEST_RNG_SEED=# PROPTEST_CASES=2000 test"),
+];
+
+/// The suites that `cargo xtask compat` runs only if they are named.
+const OTHER_SUITES: [&str; 3] = ["upgrade", "sick", "deploy"];
+
+/// One command that must succeed.
+pub(super) struct Proof {
+    pub(super) name: String,
+    line: String,
+}
+
+impl Proof {
+    /// Returns the command as one would type it.
+    pub(super) fn command(&self, seed: u64) -> String {
+        [self.variables(seed), vec!["cargo xtask".into()], self.arguments(seed)].concat().join(" ")
+    }
+
+    pub(super) fn variables(&self, seed: u64) -> Vec<String> {
+        self.words(seed).take_while(|word| word.contains('=')).collect()
+    }
+
+    pub(super) fn arguments(&self, seed: u64) -> Vec<String> {
+        self.words(seed).skip_while(|word| word.contains('=')).collect()
+    }
+
+    fn words(&self, seed: u64) -> impl Iterator<Item = String> {
+        self.line.split(' ').map(move |word| word.replace('#', &seed.to_string()))
+    }
+}
+
+/// Returns the proofs whose names start with one of these, or all if there are none.
+pub(super) fn select(names: &[String]) -> Result<Vec<Proof>, String> {
+    let mut proofs = Vec::new();
+    for (name, line) in CAMPAIGNS {
+        proofs.push(Proof { name: name.into(), line: line.into() });
+    }
+    for suite in OTHER_SUITES.into_iter().chain(compat::ALL.split(',')) {
+        proofs.push(Proof { name: format!("compat-{suite}"), line: format!("compat {suite}") });
+    }
+    for name in names {
+        if !proofs.iter().any(|proof| proof.name.starts_with(name)) {
+            return Err(format!("no proof starts with {name:?}"));
+        }
+    }
+    if !names.is_empty() {
+        proofs.retain(|proof| names.iter().any(|name| proof.name.starts_with(name)));
+    }
+    Ok(proofs)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_campaign_has_a_proof() {
+        let proofs = select(&[]).unwrap();
+        for campaign in crate::campaigns::ALL {
+            let is_run = proofs.iter().any(|proof| proof.arguments(0)[0] == campaign.name);
+            assert!(is_run, "{}", campaign.name);
+        }
+    }
+
+    #[test]
+    fn names_select_commands_with_their_seeds() {
+        let proofs = select(&["sim-k".into()]).unwrap();
+        let commands: Vec<_> = proofs.iter().map(|proof| proof.command(7)).collect();
+        assert_eq!(commands, ["DURAMEN_SIM_KAFKA=1 cargo xtask sim --seeds 300 --from 7000"]);
+        assert!(select(&["sim".into(), "sin".into()]).is_err());
+    }
+}
