@@ -294,7 +294,7 @@ async fn create_topic(local: &ServingNode) -> Result<Arc<Topic>, BrokerError> {
     let planned = {
         let state = local.metadata().state();
         check_founders(local, &state, "schemas")?;
-        let (avoid, now) = (local.nodes_down(&state), local.host.time().now());
+        let (avoid, now) = (local.nodes_to_avoid(&state), local.host.time().now());
         plan_create_schemas_topic(&state, avoid, now, &mut || local.env.random.next_u64())
     };
     if !matches!(planned, Err(PlanError::TopicExists { .. })) {

@@ -147,7 +147,7 @@ impl Topics {
         self.check_tier(&request.settings)?;
         let command = {
             let state = local.metadata().state();
-            request.avoid = local.nodes_down(&state);
+            request.avoid = local.nodes_to_avoid(&state);
             let now = local.host.time().now();
             plan_create_topic(&state, &request, now, &mut || local.env.random.next_u64())?
         };
@@ -212,7 +212,7 @@ impl Topics {
         let local = self.gate.admit(session, Operation::Alter, Resource::Topic(&request.name))?;
         let mut command = {
             let state = local.metadata().state();
-            request.avoid = local.nodes_down(&state);
+            request.avoid = local.nodes_to_avoid(&state);
             let mut readers = state
                 .topic(&request.name)
                 .into_iter()

@@ -194,6 +194,16 @@ impl LocalNode {
         down.map(|node| node.id).collect()
     }
 
+    /// The nodes that get new replicas only if there are not enough others.
+    pub fn nodes_to_avoid(&self, state: &State) -> BTreeSet<NodeId> {
+        state.nodes().map(|node| node.id).filter(|node| !self.is_node_well(*node)).collect()
+    }
+
+    /// Whether a node can be reached, and has not stepped aside.
+    pub(crate) fn is_node_well(&self, node: NodeId) -> bool {
+        self.host.is_node_up(node) && self.host.sickness(node).is_none()
+    }
+
     /// Returns the offset of the first record that no client has deleted.
     pub fn first_offset(&self, id: TopicPartition) -> Offset {
         let state = self.metadata().state();

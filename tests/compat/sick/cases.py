@@ -101,6 +101,10 @@ def step_aside(trial, fault, causes, seconds=10, burst_bytes=0):
             trial.at_least(f"{writer.name}: acknowledged records", len(writer.places), writer.count)
         created = creation.result()
         trial.at_least("topics created during the fault", int(bool(created and created.returncode == 0)), 1)
+        if created and created.returncode:
+            trial.event(created.stderr)
+        trial.create_topic("elsewhere", 6, replicas=2)
+        trial.at_most("new replicas on the sick node", sum(node.id in it.replicas for it in trial.admin.describe_topic("elsewhere").partitions), 0)
         trial.judge("the sick node is ready", "yes" if is_ready else "no", "no", not is_ready)
         found = doctor.result()
     sick = [(subject, line) for check, subject, line in found if check == "node-sick"]

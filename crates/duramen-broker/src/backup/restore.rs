@@ -89,7 +89,7 @@ impl Backup {
         }
         let (mut command, count) = {
             let state = local.metadata().state();
-            request.avoid = local.nodes_down(&state);
+            request.avoid = local.nodes_to_avoid(&state);
             let (now, random) = (local.host.time().now(), &mut || local.env.random.next_u64());
             let count = producer_id_end.saturating_sub(state.producer_id_end());
             (plan_restore_topic(&state, &request, now, random)?, count)

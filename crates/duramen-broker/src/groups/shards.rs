@@ -24,7 +24,7 @@ impl Groups {
         let command = {
             let state = local.metadata().state();
             check_founders(local, &state, "consumer groups")?;
-            let avoid = local.nodes_down(&state);
+            let avoid = local.nodes_to_avoid(&state);
             let (now, shards) = (local.host.time().now(), self.options.shards);
             let mut draw = || local.env.random.next_u64();
             match plan_create_groups_topic(&state, shards, avoid, now, &mut draw) {

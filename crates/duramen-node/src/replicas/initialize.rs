@@ -69,7 +69,7 @@ impl Initializer {
             return false;
         }
         let since = *self.possible_since.entry(placed.id).or_insert_with(Instant::now);
-        let is_up = |node| local.host.is_node_up(node);
+        let is_up = |node| local.is_node_well(node);
         since.elapsed() >= limits::GROUP_CREATOR_WAIT
             || creator(partition, &is_up) == Some(placed.replica)
     }
