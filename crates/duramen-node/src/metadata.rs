@@ -307,11 +307,12 @@ impl MetadataWriter {
         let mut uncertain = false;
         loop {
             if *self.copy.stalled.borrow() {
-                return Err(stepped_aside());
+                return Err(if uncertain { ProposeError::Unknown.into() } else { stepped_aside() });
             }
             let reason = match self.attempt(&encoded).await {
                 Attempt::Done(index, outcome) => {
-                    self.copy.wait_for(index).await?;
+                    // It is committed, so the error must not say that nothing has happened.
+                    self.copy.wait_for(index).await.map_err(|_| ProposeError::Unknown)?;
                     return Ok((index, settled(command, outcome, uncertain)));
                 }
                 Attempt::Elsewhere(_) => "the metadata group has no leader".to_owned(),
