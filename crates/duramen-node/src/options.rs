@@ -7,7 +7,7 @@ use duramen_metadata::ExternalAddresses;
 use duramen_net::{Acceptor, MemoryLimits};
 use duramen_types::{FeatureLevel, NodeId};
 
-use crate::MemoryBudget;
+use crate::memory::MemoryBudget;
 
 /// The options of a node.
 #[derive(Clone, Debug)]

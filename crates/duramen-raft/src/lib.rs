@@ -73,3 +73,7 @@ pub use network::{Loss, NodeIdentity};
 pub use runtime::seed_elections;
 pub use state_machine::{RestoreError, StateImage, StateMachine};
 pub use types::{Applied, GroupId};
+
+/// The log filter for openraft. It logs an error for each call that meets a closed group; only its
+/// core reports why a group has failed.
+pub const LIBRARY_LOG_FILTER: &str = "openraft=off,openraft::core::raft_core=error";

@@ -81,7 +81,7 @@ pub(crate) async fn run(args: ServerArgs, context: Context) -> Result<(), CliErr
     if matches!(stdin, Stdin::Faults { .. }) {
         config.check_unreachable()?;
     }
-    logging::init(&config.log, config::LOG_DEFAULT)?;
+    logging::init(&config.log, &config::log_default())?;
     run::run(config, context, stdin).await
 }
 

@@ -96,7 +96,8 @@ def step_aside(trial, fault, causes, seconds=10, burst_bytes=0):
         for client in trial.clients:
             trial.at_most(f"{client.name}: seconds until its former rate", seconds_to_recover(client, client.rate(*before), start, end), seconds)
             # The rate would hide a few partitions that stay stuck.
-            trial.at_most(f"{client.name}: longest wait of a record, seconds", max(trial.delays(client, start, end, unfinished_at=end), default=math.inf), seconds)
+            longest = max(trial.delays(client, start, end, unfinished_at=end), default=math.inf)
+            trial.at_most(f"{client.name}: longest wait of a record, seconds", longest, seconds)
         for writer in trial.writers[len(trial.producers) :]:
             trial.at_least(f"{writer.name}: acknowledged records", len(writer.places), writer.count)
         created = creation.result()

@@ -27,10 +27,10 @@ use super::tier::TierSettings;
 use crate::limits;
 
 /// The default log filter. Libraries log a warning for every call to an unreachable node, several
-/// per second and partition. Our own crates log the relevant ones once. openraft logs an error for
-/// each call that meets a closed group; only its core reports why a group has failed.
-pub(crate) const LOG_DEFAULT: &str =
-    "error,duramen=info,audit=info,openraft=off,openraft::core::raft_core=error";
+/// per second and partition. Our own crates log the relevant ones once.
+pub(crate) fn log_default() -> String {
+    format!("error,duramen=info,audit=info,{}", duramen_raft::LIBRARY_LOG_FILTER)
+}
 
 /// How long the first rebalance of an empty group of Kafka clients waits for more members. Kafka's
 /// default: consumers that start together then get their partitions at once.
