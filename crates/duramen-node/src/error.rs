@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use duramen_raft::HostError;
+pub use duramen_raft::with_causes;
 
 use crate::identity::IdentityError;
 
@@ -50,15 +51,4 @@ pub enum NodeError {
     /// A failure while the node was running endangered its data.
     #[error("{0}")]
     Failed(String),
-}
-
-/// Formats an error and its causes.
-pub fn with_causes(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text = format!("{text}: {error}");
-        cause = error.source();
-    }
-    text
 }

@@ -1,6 +1,7 @@
 //! Stops the node after an error that makes it impossible to continue, such as a failed sync or a
 //! lost disk.
 
+use std::error::Error;
 use std::sync::Arc;
 
 use tokio::sync::watch;
@@ -30,6 +31,11 @@ impl FailStop {
         });
     }
 
+    /// Triggers the signal after an error. The reason includes its causes, such as the disk's error.
+    pub(crate) fn fail_after(&self, what: &str, error: &dyn Error) {
+        self.fail(format!("{what}: {}", with_causes(error)));
+    }
+
     /// The reason, if the signal was triggered.
     #[must_use]
     pub fn reason(&self) -> Option<String> {
@@ -52,5 +58,34 @@ impl FailStop {
 impl Default for FailStop {
     fn default() -> Self {
         Self::new()
+    }
+}
+
+/// Formats an error and its causes.
+pub fn with_causes(error: &dyn Error) -> String {
+    let mut text = error.to_string();
+    let mut cause = error.source();
+    while let Some(error) = cause {
+        text = format!("{text}: {error}");
+        cause = error.source();
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use duramen_log::LogError;
+
+    use super::*;
+
+    #[test]
+    fn reason_names_the_error_of_the_disk() {
+        let source = io::Error::other("bad sector");
+        let error = io::Error::other(LogError::Io { action: "write the journal", source });
+        let stop = FailStop::new();
+        stop.fail_after("no sync", &error);
+        assert_eq!(stop.reason().unwrap(), "no sync: could not write the journal: bad sector");
     }
 }

@@ -58,7 +58,7 @@ pub use duramen_partition::{
     Hold, ProducerState, Progress, Proposal, QueueTrim, ReplayStart, Restored, StepDone,
     TrimTarget, tier,
 };
-pub use fail_stop::FailStop;
+pub use fail_stop::{FailStop, with_causes};
 pub use group::{GroupStatus, ProposeError, Proposed, RaftGroup, check_entry_bytes};
 pub use hard_state::{HardStateError, SavedVote, VoteStore};
 pub use health::Copying;

@@ -429,7 +429,7 @@ impl Replica {
     pub(crate) fn io_error(&self, error: LogError) -> io::Error {
         if matches!(error, LogError::Poisoned | LogError::Io { .. }) {
             let group = self.group;
-            self.fail_stop.fail(format!("the log of {group} cannot be written: {error}"));
+            self.fail_stop.fail_after(&format!("the log of {group} cannot be written"), &error);
         }
         self.note_if_corrupt(&error);
         if matches!(error, LogError::Full) {
@@ -471,7 +471,7 @@ impl Replica {
     pub(crate) fn sync_failed(&self, error: &io::Error) {
         let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
         if !(self.is_closing.load(Ordering::Relaxed) && matches!(cause, Some(LogError::Poisoned))) {
-            self.fail_stop.fail(format!("could not sync the log of {}: {error}", self.group));
+            self.fail_stop.fail_after(&format!("could not sync the log of {}", self.group), error);
         }
     }
 

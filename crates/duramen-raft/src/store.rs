@@ -337,7 +337,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         replica.liveness.end();
         let saved = replica.hard_state.save(replica.group, replica.id, *vote).await;
         saved.inspect_err(|error| {
-            replica.fail_stop.fail(format!("a vote could not be saved: {error}"));
+            replica.fail_stop.fail_after("a vote could not be saved", error);
         })?;
         replica.liveness.vote_saved(vote);
         let candidate = ReplicaId::new(vote.leader_id.voted_for);

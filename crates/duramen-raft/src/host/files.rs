@@ -76,7 +76,7 @@ impl RaftHost {
         self.journal.forget(replica);
         // Remove the vote last, because a log must never be used without it.
         self.hard_state.forget(id, replica).await.inspect_err(|error| {
-            self.fail_stop.fail(format!("a vote could not be removed: {error}"));
+            self.fail_stop.fail_after("a vote could not be removed", error);
         })
     }
 

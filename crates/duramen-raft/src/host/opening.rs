@@ -193,7 +193,7 @@ impl RaftHost {
             }
             log.set_memory(memory);
             log.on_failure(move |error| {
-                fail_stop.fail(format!("the log of {group} cannot be written: {error}"));
+                fail_stop.fail_after(&format!("the log of {group} cannot be written"), error);
             });
             match journal.replay(&log) {
                 Ok(()) => Ok(log),

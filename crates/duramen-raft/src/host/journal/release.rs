@@ -88,7 +88,7 @@ impl NodeJournal {
 fn sync_log(log: &Log, fail_stop: &FailStop) -> bool {
     let synced = log.sync_journaled();
     if let Err(error @ LogError::Io { .. }) = &synced {
-        fail_stop.fail(format!("could not sync the log in {}: {error}", log.dir().display()));
+        fail_stop.fail_after(&format!("could not sync the log in {}", log.dir().display()), error);
     }
     matches!(synced, Ok(()) | Err(LogError::Closed))
 }
