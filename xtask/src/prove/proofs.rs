@@ -15,7 +15,7 @@ const CAMPAIGNS: [(&str, &str); 23] = [
     ("sim-servicebus", "sim --servicebus --seeds 300 --from #000"),
     ("crashpoints", "crashpoints --traces 2 --from #"),
     ("corrupt", "corrupt --files 20000 --from #"),
-    ("chaos", "chaos --rounds 20 --seed #"),
+    ("chaos", "chaos --rounds 180 --seed #"),
     ("powercut", "powercut --rounds 20 --seed #"),
     ("powercut-control", "powercut --control"),
     ("life", "life --rounds 20 --seed #"),
