@@ -1,11 +1,12 @@
 //! Interfaces to the outside world: clock, randomness, disk, network and tasks. Each has a real
 //! implementation and one for tests that can inject faults.
 //!
-//! All other crates receive an [`Env`] and use only it for time, randomness, files, sockets and
-//! spawning. A whole cluster can therefore run in one thread, reproducible from one seed. Timers
-//! are `tokio::time`, which the simulation pauses and advances. This is the only crate with
-//! `unsafe` code: memory maps, read-ahead, and the buffer that sends payloads without copying them.
+//! A node receives an [`Env`] for time, randomness, files, sockets and spawning. A whole cluster can
+//! therefore run in one thread, reproducible from one seed. Timers are `tokio::time`, which the
+//! simulation pauses and advances. This is the only crate with `unsafe` code: memory maps,
+//! read-ahead, the allocator, and the buffer that sends payloads without copying them.
 
+mod allocator;
 mod clock;
 mod disk;
 #[cfg(feature = "fuzz")]
@@ -20,6 +21,7 @@ pub mod store;
 mod tasks;
 pub mod witness;
 
+pub use allocator::SplitAllocator;
 pub use clock::{Clock, RealClock, SimClock, TokioClock};
 pub use disk::{
     BufferedDisk, Corruption, CrashMode, DIRECT_BYTES, DirLock, Disk, DiskCall, DiskFaults,

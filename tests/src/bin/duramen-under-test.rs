@@ -2,9 +2,12 @@
 
 use std::process::ExitCode;
 
+use duramen_env::SplitAllocator;
+use mimalloc::MiMalloc;
+
 /// The allocator of `duramen`, so that tests measure the memory that users see.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: SplitAllocator<MiMalloc> = SplitAllocator(MiMalloc);
 
 fn main() -> ExitCode {
     duramen::main()
