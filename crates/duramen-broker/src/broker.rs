@@ -165,7 +165,7 @@ impl Broker {
     /// Returns the reason.
     pub fn healthy(&self) -> Result<(), String> {
         match self.gate.local().ok().and_then(|local| local.sickness()) {
-            Some(sickness) => Err(format!("this node has stepped aside: {sickness}")),
+            Some(sickness) => Err(BrokerError::SteppedAside(sickness).to_string()),
             None => self.ready(),
         }
     }

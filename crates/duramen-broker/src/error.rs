@@ -12,7 +12,7 @@ use duramen_metadata::{
 };
 use duramen_node::{MetadataError, NotServing};
 use duramen_queue::QueueError;
-use duramen_raft::ProposeError;
+use duramen_raft::{ProposeError, Sickness};
 use duramen_record::BatchError;
 use duramen_transaction::TransactionError;
 use duramen_types::{
@@ -96,6 +96,9 @@ pub enum BrokerError {
     /// A newer stream of the same member has replaced this one.
     #[error("the member has opened a newer stream")]
     StreamReplaced,
+    /// This node is sick, and another one should be asked.
+    #[error("this node has stepped aside: {0}")]
+    SteppedAside(Sickness),
     /// The metadata group is not available.
     #[error("could not change the metadata: {reason}")]
     MetadataUnavailable {
@@ -334,6 +337,7 @@ impl BrokerError {
             | Self::Tier { .. }
             | Self::MetadataUnavailable { .. }
             | Self::UnknownOutcome
+            | Self::SteppedAside(_)
             | Self::Deadline(_)
             | Self::NoReply(_)
             | Self::TooManyProducers
@@ -390,6 +394,7 @@ impl BrokerError {
             | Self::QueueFull
             | Self::Tier { .. }
             | Self::StreamReplaced
+            | Self::SteppedAside(_)
             | Self::MetadataUnavailable { .. } => limits::NO_LEADER_RETRY,
             Self::Throttled(delay) => *delay,
             Self::DiskFull | Self::TooManyProducers | Self::TooManyConnections { .. } => {
@@ -419,6 +424,7 @@ impl From<MetadataError> for BrokerError {
         match error {
             MetadataError::ShuttingDown => Self::ShuttingDown,
             MetadataError::Unavailable { reason } => Self::MetadataUnavailable { reason },
+            MetadataError::SteppedAside(cause) => Self::SteppedAside(cause),
             MetadataError::Deadline(time) => Self::Deadline(time),
             MetadataError::UnissuedProducer { id } => Self::UnissuedProducer { id },
             MetadataError::Plan(error) => error.into(),

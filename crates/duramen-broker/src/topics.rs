@@ -271,6 +271,7 @@ impl Topics {
     ) -> Result<(Vec<TopicDescription>, MetadataIndex), BrokerError> {
         let local = self.gate.admit_user(session)?;
         local.metadata().wait_for(index).await?;
+        local.check_metadata_is_current()?;
         let mut topics: Vec<_> = local.metadata().state().topics().cloned().collect();
         topics.retain(|topic| local.is_topic_visible(session, &topic.name));
         let described = topics.iter().map(|topic| describe(local, session, topic)).collect();

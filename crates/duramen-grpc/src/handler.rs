@@ -110,6 +110,7 @@ impl LogHandler for BrokerHandler {
                     | BrokerError::Denied { .. }
                     | BrokerError::Unauthenticated { .. }
                     | BrokerError::TopicReplaced { .. }
+                    | BrokerError::SteppedAside(_)
                     | BrokerError::MetadataUnavailable { .. }),
                 ) => return Err(error),
                 Err(error) => Err(error),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use duramen_raft::{GroupId, Sickness};
+use duramen_raft::GroupId;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use tokio::sync::watch;
@@ -53,7 +53,7 @@ async fn follow_sickness(local: &LocalNode) {
     let mut sickness = None;
     loop {
         sickness = local.host.sickness_changed(sickness).await;
-        local.metadata().stalled.send_replace(sickness.is_some_and(Sickness::stops_metadata));
+        local.metadata().stalled.send_replace(sickness.filter(|it| it.stops_metadata()));
     }
 }
 

@@ -20,7 +20,7 @@ use duramen_proto::internal as pb;
 use duramen_proto::internal::peer_service_client::PeerServiceClient;
 use duramen_raft::{
     ClusterLevel, FailStop, GroupId, Proposal, ProposeError, RaftGroup, RaftHost, RestoreError,
-    StateImage, StateMachine, check_entry_bytes,
+    Sickness, StateImage, StateMachine, check_entry_bytes,
 };
 use duramen_types::{
     ClusterId, FeatureLevel, MetadataIndex, NodeId, ProducerId, ReplicaId, TopicId,
@@ -40,8 +40,8 @@ pub struct MetadataCopy {
     state: RwLock<State>,
     applied: watch::Sender<MetadataIndex>,
     watchers: Watchers,
-    /// Set while this node receives no metadata, although others may.
-    pub(crate) stalled: watch::Sender<bool>,
+    /// Why this node receives no metadata, although others may.
+    pub(crate) stalled: watch::Sender<Option<Sickness>>,
     topic_names: TopicNames,
     /// Set to the feature level of the state.
     level: ClusterLevel,
@@ -135,6 +135,13 @@ impl MetadataCopy {
         self.watchers.of_queues(topic)
     }
 
+    /// Waits until this node receives no metadata, and returns why.
+    pub async fn until_stalled(&self) -> Sickness {
+        let mut stalled = self.stalled.subscribe();
+        let cause = stalled.wait_for(Option::is_some).await;
+        cause.ok().and_then(|cause| *cause).expect("the copy keeps its sender")
+    }
+
     /// Waits until this node has applied everything up to an index.
     pub async fn wait_for(&self, index: MetadataIndex) -> Result<(), MetadataError> {
         if self.applied() >= index {
@@ -142,11 +149,10 @@ impl MetadataCopy {
         }
         let mut applied = self.applied.subscribe();
         let waited = applied.wait_for(|applied| *applied >= index);
-        let mut stalled = self.stalled.subscribe();
         let waited = tokio::select! {
             biased;
             waited = tokio::time::timeout(limits::METADATA_WAIT, waited) => waited,
-            _ = stalled.wait_for(|is_stalled| *is_stalled) => return Err(stepped_aside()),
+            cause = self.until_stalled() => return Err(MetadataError::SteppedAside(cause)),
         };
         match waited {
             Ok(Ok(_)) => Ok(()),
@@ -264,11 +270,6 @@ impl StateMachine for Machine {
     }
 }
 
-fn stepped_aside() -> MetadataError {
-    let reason = "the metadata group has no leader that this node can follow".to_owned();
-    MetadataError::Unavailable { reason }
-}
-
 /// Changes the metadata.
 #[derive(Clone, Debug)]
 pub struct MetadataWriter {
@@ -306,8 +307,11 @@ impl MetadataWriter {
         let mut wait = Duration::from_millis(10);
         let mut uncertain = false;
         loop {
-            if *self.copy.stalled.borrow() {
-                return Err(if uncertain { ProposeError::Unknown.into() } else { stepped_aside() });
+            if let Some(cause) = *self.copy.stalled.borrow() {
+                if uncertain {
+                    return Err(ProposeError::Unknown.into());
+                }
+                return Err(MetadataError::SteppedAside(cause));
             }
             let reason = match self.attempt(&encoded).await {
                 Attempt::Done(index, outcome) => {

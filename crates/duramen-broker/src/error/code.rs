@@ -36,6 +36,7 @@ impl BrokerError {
             | Self::Tier { .. }
             | Self::StreamReplaced
             | Self::UnissuedProducer { .. }
+            | Self::SteppedAside(_)
             | Self::MetadataUnavailable { .. } => ErrorCode::Unavailable,
             Self::ShuttingDown => ErrorCode::ShuttingDown,
             Self::InvalidRequest { .. }

@@ -159,6 +159,7 @@ impl Queues {
         after: &str,
     ) -> Result<(Vec<QueueDefinition>, bool), BrokerError> {
         let local = self.gate.admit_user(session)?;
+        local.check_metadata_is_current()?;
         let state = local.metadata().state();
         let (mut page, mut bytes) = (Vec::new(), 0);
         for queue in state.queues().iter().skip_while(|queue| queue.name.as_str() <= after) {

@@ -11,6 +11,17 @@ use super::LocalNode;
 use crate::limits;
 use crate::metadata::error::MetadataError;
 
+impl LocalNode {
+    /// Fails while this node's copy stands still and another node would give a better answer.
+    pub fn check_metadata_is_current(&self) -> Result<(), MetadataError> {
+        let stalled = *self.metadata().stalled.borrow();
+        match stalled {
+            Some(cause) if self.host.has_informed_peer() => Err(MetadataError::SteppedAside(cause)),
+            _ => Ok(()),
+        }
+    }
+}
+
 /// Looks something up in the metadata. If it is missing, another node may have created it a moment
 /// ago, so this node catches up and looks again.
 pub async fn find_fresh<T>(

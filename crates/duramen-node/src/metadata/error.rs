@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use duramen_metadata::PlanError;
-use duramen_raft::ProposeError;
+use duramen_raft::{ProposeError, Sickness};
 use duramen_types::ProducerId;
 
 /// Why the metadata could not be read or changed.
@@ -18,6 +18,9 @@ pub enum MetadataError {
         /// The reason.
         reason: String,
     },
+    /// This node's copy stands still.
+    #[error("this node has stepped aside: {0}")]
+    SteppedAside(Sickness),
     /// The node could not catch up in time.
     #[error("timed out after {}ms", .0.as_millis())]
     Deadline(Duration),

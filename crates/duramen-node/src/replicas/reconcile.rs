@@ -143,7 +143,9 @@ impl LocalNode {
                 true
             }
             Err(error) => {
-                tracing::warn!(%error, "new replicas wait for current metadata");
+                if self.sickness().is_none() {
+                    tracing::warn!(%error, "new replicas wait for current metadata");
+                }
                 false
             }
         }
@@ -244,7 +246,9 @@ fn mark_for(
 pub(super) async fn mark(local: &LocalNode, marks: Vec<FormedMark>) -> bool {
     for part in marks.chunks(limits::MARKS_MAX) {
         if let Err(error) = local.writer.propose(&Command::MarkFormed(part.to_vec())).await {
-            tracing::warn!(%error, "could not record that replicas are formed");
+            if local.sickness().is_none() {
+                tracing::warn!(%error, "could not record that replicas are formed");
+            }
             return false;
         }
     }

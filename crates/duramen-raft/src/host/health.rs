@@ -18,6 +18,26 @@ impl RaftHost {
         }
     }
 
+    /// Whether this node has stepped aside and reaches no majority, so that it cannot even pass calls on.
+    #[must_use]
+    pub fn is_cut_off(&self) -> bool {
+        if !self.sickness(self.local.node).is_some_and(Sickness::stops_metadata) {
+            return false;
+        }
+        let others = self.links.nodes();
+        2 * others.iter().filter(|node| self.links.answers(**node)).count() < others.len()
+    }
+
+    /// Whether another node answers, and is known to follow the metadata.
+    #[must_use]
+    pub fn has_informed_peer(&self) -> bool {
+        self.links.nodes().into_iter().any(|node| {
+            self.links.answers(node)
+                && self.links.health(node).is_some_and(|health| health.has_metadata)
+                && !self.links.sickness(node).is_some_and(Sickness::stops_metadata)
+        })
+    }
+
     /// Waits until this node's sickness differs from `seen`, and returns it.
     pub async fn sickness_changed(&self, seen: Option<Sickness>) -> Option<Sickness> {
         drop(self.condition.subscribe().wait_for(|condition| condition.sickness() != seen).await);

@@ -71,6 +71,7 @@ fn node_that_cannot_be_reached_hands_over_and_names_no_leader() {
     cluster.leader_but(PARTITION, 1);
     cluster.leader_but(GroupId::Metadata, 1);
     assert_eq!(sickness(&cluster, 1), Some(Sickness::Unreachable));
+    assert!(!cluster.node(1).host().unwrap().is_cut_off());
     assert_eq!(cluster.group(1, PARTITION).status().leader, None);
     let term = cluster.group(2, PARTITION).status().term;
     cluster.pass(Duration::from_secs(10));
@@ -88,6 +89,8 @@ fn isolated_leader_fails_its_waiting_calls() {
     let (_, pending) = cluster.start_writing(1, PARTITION, 1);
     assert!(matches!(cluster.wait(pending)[..], [Err(ProposeError::Unknown)]));
     assert_eq!(sickness(&cluster, 1), Some(Sickness::NoMetadata));
+    assert!(cluster.node(1).host().unwrap().is_cut_off());
+    assert!(!cluster.node(1).host().unwrap().has_informed_peer());
     assert_eq!(cluster.group(1, PARTITION).status().leader, None);
     cluster.write(5);
     cluster.heal(1, &[2, 3]);

@@ -45,7 +45,10 @@ impl ServingNode {
             if name.is_empty() && !id.is_nil() { state.topic_by_id(id) } else { state.topic(name) };
         // A request can have many partitions of a topic with a long, invalid name.
         let short = || name.chars().take(limits::SHOWN_NAME_CHARS).collect();
-        let topic = topic.ok_or_else(|| BrokerError::UnknownTopic { name: short() })?.clone();
+        let Some(topic) = topic.cloned() else {
+            self.check_metadata_is_current()?;
+            return Err(BrokerError::UnknownTopic { name: short() });
+        };
         if !id.is_nil() && topic.id != id {
             return Err(BrokerError::TopicReplaced { name: short(), current: topic.id });
         }
