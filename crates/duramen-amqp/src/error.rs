@@ -35,6 +35,7 @@ impl Code {
             code: self,
             reason: reason.to_string(),
             is_temporary: self == Self::ConnectionForced,
+            is_node_sick: false,
         }
     }
 
@@ -66,6 +67,8 @@ pub(crate) struct Failure {
     pub(crate) reason: String,
     /// Whether the same call may succeed later at this node.
     pub(crate) is_temporary: bool,
+    /// Whether the client should move to another node instead of waiting for this one.
+    pub(crate) is_node_sick: bool,
 }
 
 impl Failure {
@@ -117,8 +120,9 @@ impl From<BrokerError> for Failure {
             (_, ErrorKind::Corrupt | ErrorKind::Fatal) => Code::InternalError,
         };
         let is_final = matches!(error, BrokerError::ShuttingDown);
+        let is_node_sick = matches!(error, BrokerError::SteppedAside(_));
         let failure = code.because(error);
-        Self { is_temporary: failure.is_temporary && !is_final, ..failure }
+        Self { is_temporary: failure.is_temporary && !is_final, is_node_sick, ..failure }
     }
 }
 

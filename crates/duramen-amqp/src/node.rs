@@ -181,6 +181,7 @@ pub(crate) async fn with_retries<T, E: Into<Failure>, F: Future<Output = Result<
     let deadline = Instant::now() + limits::RETRY_TIME;
     loop {
         match Box::pin(call()).await.map_err(Into::into) {
+            Err(failure) if failure.is_node_sick => return Err(failure),
             Err(failure) if failure.is_temporary && Instant::now() < deadline => {}
             result => return result,
         }

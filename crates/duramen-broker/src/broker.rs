@@ -32,6 +32,8 @@ use crate::topics::Topics;
 use crate::transactions::Transactions;
 use crate::users::Users;
 
+const CUT_OFF: &str = "this node is cut off from a majority of the nodes";
+
 /// The operations of a node.
 #[derive(Debug)]
 pub struct Broker {
@@ -146,7 +148,8 @@ impl Broker {
         self.gate.lifecycle.topic_name(id)
     }
 
-    /// Checks that the node belongs to a running cluster, has caught up, and is not stopping.
+    /// Checks that the node belongs to a running cluster, has caught up, and is neither cut off nor
+    /// stopping.
     ///
     /// # Errors
     /// Returns a description of what the node is waiting for.
@@ -155,7 +158,31 @@ impl Broker {
         if local.host.is_stopping(self.gate.options.id) {
             return Err(BrokerError::ShuttingDown.to_string());
         }
+        if local.host.is_cut_off() {
+            return Err(CUT_OFF.to_owned());
+        }
         local.awaited().map_or(Ok(()), Err)
+    }
+
+    /// Whether this node has stepped aside and reaches no majority.
+    #[must_use]
+    pub fn is_cut_off(&self) -> bool {
+        self.gate.local().is_ok_and(|local| local.host.is_cut_off())
+    }
+
+    /// Waits until this node is cut off, and returns a text for clients. Those that use one connection
+    /// for everything move to another node only if it is closed.
+    #[boxed]
+    pub async fn until_cut_off(&self) -> &'static str {
+        loop {
+            if let Ok(local) = self.gate.local() {
+                local.metadata().until_stalled().await;
+            }
+            if self.is_cut_off() {
+                return CUT_OFF;
+            }
+            tokio::time::sleep(crate::limits::CUT_OFF_INTERVAL).await;
+        }
     }
 
     /// Like [`Self::ready`], but also fails while the node is sick. Load balancers should then avoid

@@ -85,6 +85,9 @@ pub const OVERLOADED_RETRY: Duration = Duration::from_millis(50);
 /// How long a client should wait before it retries while a leader is being elected.
 pub const NO_LEADER_RETRY: Duration = Duration::from_millis(100);
 
+/// How often a connection of a sick node checks whether the node is cut off.
+pub const CUT_OFF_INTERVAL: Duration = Duration::from_secs(1);
+
 /// How long routes still list an unreachable node, as Kafka does. librdkafka destroys its state for
 /// a node that is not listed, and can hang if that node is still a leader or a coordinator.
 pub const ABSENT_NODE_LISTED: Duration = Duration::from_secs(9);

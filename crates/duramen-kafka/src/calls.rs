@@ -68,9 +68,12 @@ pub(crate) fn answer<'a>(
         }
         Api::Fetch => answer_fetch(context, header, message).boxed(),
         Api::ListOffsets => call!(offsets::list_offsets),
-        Api::Metadata => call!(metadata::metadata),
+        Api::Metadata => answer_metadata(context, header, message).boxed(),
         Api::OffsetCommit => call!(groups::offset_commit),
         Api::OffsetFetch => call!(groups::offset_fetch),
+        Api::FindCoordinator if context.broker.is_cut_off() => {
+            async { Answer::Err(Rejected::CutOff) }.boxed()
+        }
         Api::FindCoordinator => call!(members::find_coordinator),
         Api::JoinGroup => call!(members::join_group),
         Api::Heartbeat => call!(members::heartbeat),
@@ -119,6 +122,17 @@ pub(crate) fn answer<'a>(
         Api::DescribeTransactions => call!(transactions::admin::describe),
         Api::ListTransactions => call!(transactions::admin::list),
     }
+}
+
+async fn answer_metadata(context: &Context, header: &RequestHeader, mut message: Reader) -> Answer {
+    let request = Wire::read(&mut message)?;
+    let _charge = charge_answers(context, Api::Metadata, &message).await?;
+    let mut answer = metadata::metadata(context, header, request).await;
+    if context.broker.is_cut_off() && !metadata::is_served_here(context, &answer) {
+        return Err(Rejected::CutOff);
+    }
+    answer.throttle_time_ms = throttle::delay_ms(context, Api::Metadata);
+    Ok(Some(response(header, Api::Metadata, &answer)))
 }
 
 /// Waits for a limited time for the memory to answer the elements of a request that was read. It

@@ -23,6 +23,9 @@ pub(crate) enum Rejected {
     /// leader when the connection is closed.
     #[error("records without an acknowledgement were not stored")]
     Unacknowledged,
+    /// The node knows no leader for the client. librdkafka keeps asking a node that answers.
+    #[error("this node is cut off from a majority of the nodes")]
+    CutOff,
     /// A fault was injected.
     #[error("an injected fault drops the response")]
     Lost,

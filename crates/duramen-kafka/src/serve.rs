@@ -6,6 +6,7 @@ use std::sync::Arc;
 use duramen_broker::Broker;
 use duramen_env::{Boxed, Connection, Env, Listener};
 use duramen_net::{Account, Admitted, Incoming, LogLimit, Remote};
+use futures::future::{FutureExt as _, select};
 use tokio::sync::{Semaphore, watch};
 
 use crate::calls::close_share_sessions;
@@ -16,14 +17,14 @@ use crate::fetch_session::SessionSlot;
 use crate::frames::FrameError;
 use crate::limits;
 
-/// Serves Kafka clients on a listener. Returns when `shutdown` has completed and all connections
-/// have ended.
+/// Serves Kafka clients on a listener. Returns when the node has stopped or `shutdown` has completed,
+/// and all connections have ended.
 pub fn serve<'a>(
     env: &'a Env,
     listener: Arc<dyn Listener>,
     broker: Arc<Broker>,
     mut options: KafkaOptions,
-    mut shutdown: Boxed<'a>,
+    shutdown: Boxed<'a>,
 ) -> Boxed<'a> {
     Box::pin(async move {
         let mut incoming =
@@ -31,6 +32,8 @@ pub fn serve<'a>(
         let share = Arc::default();
         let warnings = Arc::<LogLimit>::default();
         let session_room = Arc::new(Semaphore::new(limits::FETCH_SESSIONS_PARTITIONS_MAX));
+        // A hanging disk can delay the exit, and clients stay with a node until it closes.
+        let mut shutdown: Boxed<'_> = Box::pin(select(shutdown, broker.stopping()).map(drop));
         for number in 0..u64::MAX {
             let Some(admitted) = incoming.next(&mut shutdown).await else { break };
             let Admitted { connection, peer, side, stopping, .. } = admitted;

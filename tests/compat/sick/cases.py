@@ -82,6 +82,9 @@ def step_aside(trial, fault, causes, seconds=10, burst_bytes=0):
 
     assert wait(led, PATIENCE), "the node leads nothing"
     partitions = led()
+    # A client that waits for each acknowledgement talks to no other node meanwhile.
+    waiting = trial.write(KafkaWriter, "waiting-producer", partitions=partitions[:1], size=100, pace=5, window=1)
+    assert wait(lambda: waiting.places, PATIENCE), trial.errors()
     trial.event(f"the fault starts on node {node.id}, which leads {len(partitions)} partitions")
     with fault, ThreadPoolExecutor() as threads:
         # This changes the metadata, which the sick node may miss.
@@ -98,7 +101,8 @@ def step_aside(trial, fault, causes, seconds=10, burst_bytes=0):
             # The rate would hide a few partitions that stay stuck.
             longest = max(trial.delays(client, start, end, unfinished_at=end), default=math.inf)
             trial.at_most(f"{client.name}: longest wait of a record, seconds", longest, seconds)
-        for writer in trial.writers[len(trial.producers) :]:
+        trial.at_least(f"{waiting.name}: records per second", waiting.rate(start + seconds, end), RATE_SHARE * waiting.pace)
+        for writer in trial.writers[trial.writers.index(waiting) + 1 :]:
             trial.at_least(f"{writer.name}: acknowledged records", len(writer.places), writer.count)
         created = creation.result()
         trial.at_least("topics created during the fault", int(bool(created and created.returncode == 0)), 1)

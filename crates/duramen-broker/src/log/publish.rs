@@ -193,7 +193,7 @@ impl Publication<'_> {
                         | BrokerError::Overloaded
                 );
             let pause = error.retry_after().max(limits::FORWARD_RETRY);
-            if !is_temporary || Instant::now() + pause >= self.deadline {
+            if !is_temporary || local.host.is_cut_off() || Instant::now() + pause >= self.deadline {
                 return Err(if may_be_stored { BrokerError::UnknownOutcome } else { error });
             }
             sleep(pause).await;

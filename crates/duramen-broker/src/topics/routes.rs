@@ -62,8 +62,11 @@ impl Topics {
     pub fn cluster_routes(&self, session: &Session) -> Result<ClusterRoutes, BrokerError> {
         let local = self.gate.admit_user(session)?;
         let (state, this_node) = (local.metadata().state(), local.host.identity().node);
-        let is_listed =
-            |node: &&Node| !local.host.is_node_down_for(node.id, limits::ABSENT_NODE_LISTED);
+        // Clients forget the nodes that are not listed, and could then never leave this one.
+        let is_cut_off = local.host.is_cut_off();
+        let is_listed = |node: &&Node| {
+            is_cut_off || !local.host.is_node_down_for(node.id, limits::ABSENT_NODE_LISTED)
+        };
         Ok(ClusterRoutes {
             cluster: local.writer.cluster,
             nodes: state.nodes().filter(is_listed).cloned().collect(),

@@ -64,6 +64,15 @@ pub(super) async fn metadata(
     }
 }
 
+/// Whether an answer lists only nodes, or a partition that this node leads.
+pub(super) fn is_served_here(context: &Context, answer: &MetadataResponse) -> bool {
+    let Ok(cluster) = context.broker.topics().cluster_routes(&context.session()) else {
+        return false;
+    };
+    let mut partitions = answer.topics.iter().flat_map(|topic| &topic.partitions);
+    answer.topics.is_empty() || partitions.any(|it| it.leader_id == node_id(cluster.this_node))
+}
+
 /// Finds topics, and creates missing ones if that is allowed.
 async fn find(
     context: &Context,
