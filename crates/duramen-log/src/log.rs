@@ -292,6 +292,12 @@ impl Log {
         self.state().segments.iter().map(Segment::info).collect()
     }
 
+    /// Estimates the bytes of the frames from an index on, without reading a file.
+    #[must_use]
+    pub fn bytes_from(&self, next: LogIndex) -> u64 {
+        self.state().segments.iter().map(|segment| segment.bytes_from(next)).sum()
+    }
+
     /// The current settings.
     #[must_use]
     pub fn options(&self) -> LogOptions {

@@ -163,6 +163,17 @@ impl Segment {
         }
     }
 
+    /// Assumes that the frames between two known positions have the same size.
+    pub(crate) fn bytes_from(&self, next: LogIndex) -> u64 {
+        let Summary { base, end, bytes, sparse, .. } = &self.summary;
+        let next = next.clamp(base.index, end.index);
+        let (before, after) = sparse.split_at(sparse.partition_point(|it| it.index <= next));
+        let (first, from) = before.last().map_or((base.index, 0), |it| (it.index, it.position));
+        let (last, to) = after.first().map_or((end.index, *bytes), |it| (it.index, it.position));
+        let between = to.saturating_sub(from).saturating_mul(last.distance_from(next));
+        bytes.saturating_sub(to) + between / last.distance_from(first).max(1)
+    }
+
     /// Creates the head of the segment's index file.
     pub(crate) fn index_head(&self, generation: u64) -> IndexHead {
         let Summary { base, end, bytes, first_append_time, max_timestamp, terms, .. } =

@@ -10,7 +10,7 @@ use duramen_types::{ErrorKind, Offset, Term, Timestamp};
 use super::{World, all, append, at, data, data_of, internal, start_at};
 use crate::format::segment::SEGMENT_HEAD_BYTES;
 use crate::limits::FRAME_OVERHEAD_BYTES;
-use crate::{FrameFault, Log, LogError, LogStart, NewFrame, verify_dir};
+use crate::{FrameFault, Log, LogError, LogOptions, LogStart, NewFrame, verify_dir};
 
 #[test]
 fn offsets_are_consecutive_and_internal_frames_have_none() {
@@ -563,4 +563,14 @@ fn segment_is_warm_for_a_minute_after_it_was_read_completely() {
     assert!(!is_warm(0, now + minute));
     // The active segment is not mapped.
     assert!(!is_warm(offset.get(), now));
+}
+
+#[test]
+fn bytes_from_an_index_follow_the_sizes_of_the_frames() {
+    let log = World { options: LogOptions::default(), ..World::new(1) }.create();
+    for index in 0..110 {
+        log.append(&[data_of(index, 1, if index < 100 { 10 } else { 100_000 })]).unwrap();
+    }
+    let large_frames = |index| (log.bytes_from(at(index)) + 50_000) / 100_000;
+    assert_eq!([0, 102, 109, 110, 500].map(large_frames), [10, 8, 1, 0, 0]);
 }

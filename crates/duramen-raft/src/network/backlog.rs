@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 
 use duramen_env::panics::lock;
-use duramen_log::SegmentInfo;
 use duramen_proto::internal as pb;
 use duramen_types::{LogIndex, NodeId, ReplicaId};
 
@@ -46,7 +45,7 @@ impl Backlogs {
         let positions = lock(&self.0).clone();
         for ((_, follower), Position { leader, next }) in positions {
             let Some(leader) = leader.upgrade() else { continue };
-            let bytes: u64 = leader.log.segments().iter().map(|it| bytes_from(it, next)).sum();
+            let bytes = leader.log.bytes_from(next);
             sum.bytes += bytes;
             let is_voter = leader.lock_tracker(|tracker| {
                 tracker.membership.membership().voter_ids().any(|id| id == follower.get())
@@ -63,12 +62,4 @@ impl Drop for Listed {
     fn drop(&mut self) {
         lock(&self.backlogs.0).remove(&self.key);
     }
-}
-
-/// Assumes that the entries of a segment have the same size.
-fn bytes_from(segment: &SegmentInfo, next: LogIndex) -> u64 {
-    let end = segment.last_index.next().get();
-    let entries = end.saturating_sub(segment.first_index.get());
-    let missing = end.saturating_sub(next.get()).min(entries);
-    segment.bytes.saturating_mul(missing) / entries.max(1)
 }
