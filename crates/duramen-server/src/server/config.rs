@@ -128,10 +128,9 @@ impl ServerConfig {
         let advertise = advertised("advertise", options.advertise.clone(), &listen)?;
         let advertise_peer =
             advertised("advertise_peer", options.advertise_peer.clone(), &peer_listen)?;
-        let advertise_http = match &http_listen {
-            Some(http) => advertised("advertise_http", options.advertise_http.clone(), http)?,
-            None => String::new(),
-        };
+        let http =
+            |http: &String| advertised("advertise_http", options.advertise_http.clone(), http);
+        let advertise_http = http_listen.as_ref().map(http).transpose()?.unwrap_or_default();
         let advertise_kafka = match &kafka_listen {
             Some(kafka) => advertised_kafka(options.advertise_kafka.clone(), kafka, &advertise)?,
             None => String::new(),

@@ -84,13 +84,7 @@ pub(super) async fn run(
     context: Context,
     stdin: Stdin,
 ) -> Result<(), CliError> {
-    let mut env = context.env.clone();
-    if let Some(source) = config.source() {
-        env.net = Arc::new(RealNet::from_source(source));
-    }
-    if !config.direct_writes {
-        env.disk = Arc::new(BufferedDisk(env.disk));
-    }
+    let mut env = node_env(&config, &context);
     let security = Security::open(&config, &mut env).await?;
     let faults = match stdin {
         Stdin::Faults { seed } => Some(Faults::new(seed, &mut env)),
@@ -155,6 +149,17 @@ pub(super) async fn run(
     drop((web, upkeep, reporting, securing, notifying));
     tracing::info!("the node has ended");
     outcome
+}
+
+fn node_env(config: &ServerConfig, context: &Context) -> Env {
+    let mut env = context.env.clone();
+    if let Some(source) = config.source() {
+        env.net = Arc::new(RealNet::from_source(source));
+    }
+    if !config.direct_writes {
+        env.disk = Arc::new(BufferedDisk(env.disk));
+    }
+    env
 }
 
 /// Returns the outcome of the node, or an error if its shutdown was abandoned.
