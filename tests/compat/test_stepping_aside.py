@@ -1,0 +1,73 @@
+"""What clients see of a node that has stepped aside. The campaign in sick/ measures the times."""
+
+import os
+import subprocess
+from pathlib import Path
+
+import pika
+import pytest
+from confluent_kafka import KafkaError, KafkaException, Producer
+from secured import GRPC, HOST, KAFKA, PATIENCE, PROGRAM, Servers, wait_for
+
+
+def producer_at(servers, node):
+    return Producer({"bootstrap.servers": f"{HOST}:{servers.port(node, KAFKA)}", "log_level": 0})
+
+
+def test_node_whose_disk_hangs_gets_no_replicas_and_gives_no_stale_answers(tmp_path):
+    def run(node, line):
+        return servers.json(line, login=f"--servers {HOST}:{servers.port(node, GRPC)}")
+
+    subprocess.check_call(["cc", "-shared", "-fPIC", "-o", tmp_path / "syncs.so", Path(__file__).with_name("sick") / "syncs.c"])
+    program = tmp_path / "preloaded"
+    program.write_text(f"#!/bin/sh\nLD_PRELOAD=./syncs.so SYNC_DELAY_FILE=delay-$3 exec '{PROGRAM}' \"$@\"\n")
+    program.chmod(0o700)
+    delay = tmp_path / "delay-3"
+    delay.touch()
+    with Servers(tmp_path, 3) as servers:
+        servers.start(servers.ids, "off", program)
+        if "syncs.so" not in Path(f"/proc/{servers.processes[3].pid}/maps").read_text():
+            pytest.skip("a static program cannot preload a library")
+        run(1, "topic create earlier --partitions 1")
+        os.truncate(delay, 3_600_000)
+        producer = producer_at(servers, 1)
+        producer.produce("earlier", b"starts a sync")
+        for node in 1, 2:
+            wait_for(lambda node=node: run(node, "cluster describe")["nodes"][2]["sickness"] == "its disk hangs")
+
+        run(1, "topic create later --partitions 6 --replicas 2")
+        assert {node for it in run(1, "topic describe later")["partitions"] for node in it["replicas"]} == {1, 2}
+        for page in "/v1/queues", "/v1/topics/unknown":
+            wait_for(lambda page=page: "stepped aside: its disk hangs" in servers.page(3, page, tls=False)[1], page)
+        error = producer_at(servers, 3).list_topics("later", PATIENCE).topics["later"].error
+        assert error is None or error.code() == KafkaError.LEADER_NOT_AVAILABLE
+
+        os.truncate(delay, 0)
+        wait_for(lambda: servers.page(3, "/v1/topics/later", tls=False)[0] == 200)
+        assert producer.flush(PATIENCE) == 0
+
+
+def test_node_without_a_majority_keeps_only_the_clients_that_it_can_serve(tmp_path):
+    with Servers(tmp_path, 3) as servers:
+        amqp = servers.port(4, GRPC)
+        servers.start(servers.ids, "off", options=lambda node: f"--amqp-listen {HOST}:{amqp}" * (node == 1))
+        servers.run("topic create replicated --partitions 3", login="")
+        servers.run("topic create single --partitions 3 --replicas 1", login="")
+        connection = pika.BlockingConnection(pika.ConnectionParameters(HOST, amqp))
+        wait_for(lambda: '"leader":1' in servers.page(1, "/v1/topics/single", tls=False)[1])
+        for node in 2, 3:
+            servers.processes[node].kill()
+
+        with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320.*cut off from a majority"):
+            wait_for(connection.process_data_events)
+
+        def is_refused():
+            try:
+                producer_at(servers, 1).list_topics("replicated", 2)
+            except KafkaException:
+                return True
+
+        wait_for(is_refused)
+        routes = producer_at(servers, 1).list_topics("single", PATIENCE)
+        assert set(routes.brokers) == {1, 2, 3}
+        assert 1 in [it.leader for it in routes.topics["single"].partitions.values()]
