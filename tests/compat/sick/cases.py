@@ -207,7 +207,7 @@ def overload(trial):
 
     trial.start()
     elections = trial.elections()
-    best = max(throughput(mib, seconds=5) for mib in (4, 16, 64))
+    best = max(throughput(mib, seconds=5) for mib in (16, 64, 256))
     overloaded = throughput(512 * trial.options.bytes, seconds=20, offered=3 * best)
     trial.at_least(f"share of the best throughput, while {3 * best:.0f} MB/s are offered", overloaded / best, 0.8)
     trial.at_most("elections", trial.elections() - elections, 0)
