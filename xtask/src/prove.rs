@@ -18,9 +18,6 @@ Runs the proofs that have not passed at this commit, starting with the one that 
 It stops after N minutes (60 by default), including the builds; the next call continues.
 --minutes 0 only prints the table. A NAME selects the proofs whose names start with it.";
 
-/// The exit code of `timeout` for a command that it has ended.
-const TIMED_OUT: i32 = 124;
-
 /// Returns whether the arguments were valid, and no selected proof has failed at this commit.
 pub(crate) fn run(root: &Path, arguments: &[String]) -> bool {
     prove(root, arguments).unwrap_or_else(|reason| {
@@ -98,10 +95,11 @@ fn attempt(root: &Path, proof: &Proof, seed: u64, limit: Duration) -> Result<Out
     command.args(["--pdeathsig", "TERM", "timeout", "--kill-after=30"]);
     command.arg((limit.as_secs() + 1).to_string()).arg("env").args(proof.variables(seed));
     command.arg(cargo()).arg("xtask").args(proof.arguments(seed));
+    let start = now();
     let status = command.stdin(std::process::Stdio::null()).status();
     match status.map_err(|error| format!("could not run setpriv: {error}"))?.code() {
         Some(0) => Ok(Outcome::Passed),
-        Some(TIMED_OUT) => Ok(Outcome::Unfinished),
+        _ if now() >= start + limit => Ok(Outcome::Unfinished),
         _ => Ok(Outcome::Failed),
     }
 }
