@@ -54,12 +54,17 @@ def test_node_without_a_majority_keeps_only_the_clients_that_it_can_serve(tmp_pa
         servers.run("topic create replicated --partitions 3", login="")
         servers.run("topic create single --partitions 3 --replicas 1", login="")
         connection = pika.BlockingConnection(pika.ConnectionParameters(HOST, amqp))
+        channel = connection.channel()
+        channel.queue_declare("jobs", durable=True)
+        channel.basic_publish("", "jobs", b"cannot be requeued")
+        wait_for(lambda: channel.basic_get("jobs")[0])
         wait_for(lambda: '"leader":1' in servers.page(1, "/v1/topics/single", tls=False)[1])
         for node in 2, 3:
             servers.processes[node].kill()
 
         with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320.*cut off from a majority"):
-            wait_for(connection.process_data_events)
+            # Repeating the call that requeues the message would take 30 s.
+            wait_for(connection.process_data_events, patience=30)
 
         def is_refused():
             try:

@@ -46,7 +46,7 @@ async fn try_answer(node: &Node, mut request: Request) -> Reply {
     if is_from_browser(&request) {
         return Ok(node.reject(RequestError::FromBrowser));
     }
-    persist(|| async { node.check_ready() }).await?;
+    node.wait_until_ready().await?;
     let path = percent_decode_str(request.head.uri.path())
         .decode_utf8_lossy()
         .trim_matches('/')

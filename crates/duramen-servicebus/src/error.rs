@@ -168,6 +168,7 @@ pub(crate) async fn persist<T, F: Future<Output = Result<T, BrokerError>>>(
     let deadline = Instant::now() + limits::PATIENCE;
     loop {
         match call().await {
+            Err(error @ BrokerError::SteppedAside(_)) => return Err(error.into()),
             Err(error)
                 if error.kind() == ErrorKind::Retry
                     && Instant::now() + error.retry_after() < deadline =>

@@ -8,7 +8,7 @@ use fe2o3_amqp_types::sasl::{SaslCode, SaslInit, SaslMechanisms, SaslOutcome};
 use serde_amqp::primitives::{Array, Symbol};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 
-use crate::error::{Condition, Failure, persist};
+use crate::error::{Condition, Failure};
 use crate::format::{AMQP_HEADER, Budget, Frames, Layer, SASL_HEADER, decode, put_frame};
 use crate::limits;
 use crate::node::Node;
@@ -21,7 +21,7 @@ pub(crate) async fn run(
     frames: &mut Frames<impl AsyncRead + Unpin>,
     output: &mut (impl AsyncWrite + Unpin),
 ) -> Result<(Open, Session), Failure> {
-    persist(|| async { node.check_ready() }).await?;
+    node.wait_until_ready().await?;
     let budget = &mut Budget::new(limits::CONTROL_VALUES_MAX);
     let mut out = start.to_vec();
     let session = if start == SASL_HEADER {

@@ -9,7 +9,7 @@ use duramen_net::{Account, Charge, Guest, Opened, http1};
 use duramen_types::FeatureLevel;
 use tokio::sync::watch;
 
-use crate::error::Failure;
+use crate::error::{Failure, persist};
 use crate::format::{AMQP_HEADER, SASL_HEADER};
 use crate::memory::Share;
 use crate::{connection, rules};
@@ -47,6 +47,14 @@ impl Node {
     /// A node that has not caught up would route by old rules.
     pub(crate) fn check_ready(&self) -> Result<(), BrokerError> {
         self.broker.ready().map_err(|reason| BrokerError::Starting { reason })
+    }
+
+    /// Waits for a node that is starting. The clients of one that is cut off should move at once.
+    pub(crate) async fn wait_until_ready(&self) -> Result<(), Failure> {
+        if self.broker.is_cut_off() {
+            return Ok(self.check_ready()?);
+        }
+        persist(|| async { self.check_ready() }).await
     }
 
     pub(crate) fn check_level(&self) -> Result<(), Failure> {

@@ -56,7 +56,13 @@ pub(crate) async fn route<F: Future<Output = Result<Answer, BrokerError>>>(
         if leader.is_some() && std::mem::take(&mut may_redirect) {
             continue;
         }
-        if Instant::now() >= deadline || local.host.is_cut_off() {
+        if local.host.is_cut_off() {
+            return Err(match (error, local.sickness()) {
+                (BrokerError::NoLeader, Some(cause)) => BrokerError::SteppedAside(cause),
+                (error, _) => error,
+            });
+        }
+        if Instant::now() >= deadline {
             return Err(error);
         }
         let is_new = local.metadata().state().partition(id).is_some_and(|it| !it.formed);
