@@ -145,7 +145,7 @@ fn segments_roll_by_size_by_age_and_on_request() {
     append(&log, 20..21, 1).unwrap();
     assert_eq!(log.segments().len(), count + 1);
     let late = Timestamp::from_millis(1210 + 60_000);
-    log.set_options(crate::LogOptions { segment_ms: 60_000, ..world.options });
+    log.set_options(LogOptions { segment_ms: 60_000, ..world.options });
     log.append(&[NewFrame { append_time: late, ..data(21, 1) }]).unwrap();
     assert_eq!(log.segments().len(), count + 2);
     assert_eq!(all(&log).len(), 22);
