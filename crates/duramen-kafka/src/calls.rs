@@ -25,7 +25,7 @@ use duramen_env::Rope;
 use duramen_net::Charge;
 use duramen_types::{NodeId, Term};
 use futures::FutureExt as _;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, ready};
 use tokio::time::{Instant, sleep};
 
 use crate::api::Api;
@@ -63,17 +63,13 @@ pub(crate) fn answer<'a>(
         }};
     }
     match api {
-        Api::Produce | Api::SaslHandshake | Api::SaslAuthenticate => {
-            async { Answer::Ok(None) }.boxed()
-        }
+        Api::Produce | Api::SaslHandshake | Api::SaslAuthenticate => ready(Ok(None)).boxed(),
         Api::Fetch => answer_fetch(context, header, message).boxed(),
         Api::ListOffsets => call!(offsets::list_offsets),
         Api::Metadata => answer_metadata(context, header, message).boxed(),
         Api::OffsetCommit => call!(groups::offset_commit),
         Api::OffsetFetch => call!(groups::offset_fetch),
-        Api::FindCoordinator if context.broker.is_cut_off() => {
-            async { Answer::Err(Rejected::CutOff) }.boxed()
-        }
+        Api::FindCoordinator if context.broker.is_cut_off() => ready(Err(Rejected::CutOff)).boxed(),
         Api::FindCoordinator => call!(members::find_coordinator),
         Api::JoinGroup => call!(members::join_group),
         Api::Heartbeat => call!(members::heartbeat),
