@@ -108,7 +108,12 @@ def step_aside(trial, fault, causes, seconds=10, burst_bytes=0):
         trial.at_least("topics created during the fault", int(bool(created and created.returncode == 0)), 1)
         if created and created.returncode:
             trial.event(created.stderr)
-        trial.create_topic("elsewhere", 6, replicas=2)
+        trial.admin.create_topic("elsewhere", partitions=6, replication_factor=2)
+        # Only a node with a replica describes a partition's leader, so a write shows that it has one.
+        probe = SdkWriter("probe", "elsewhere", range(6), size=100, count=6)
+        probe.start()
+        probe.join(seconds)
+        trial.at_least("new partitions that accept a record", len(probe.places), 6)
         trial.at_most("new replicas on the sick node", sum(node.id in it.replicas for it in trial.admin.describe_topic("elsewhere").partitions), 0)
         trial.judge("the sick node is ready", "yes" if is_ready else "no", "no", not is_ready)
         found = doctor.result()

@@ -66,8 +66,8 @@ class Trial:
         self.settle()
         self.event("the load is steady")
 
-    def create_topic(self, name, partitions, config=None, replicas=3):
-        self.admin.create_topic(name, partitions=partitions, replication_factor=replicas, config=config)
+    def create_topic(self, name, partitions, config=None):
+        self.admin.create_topic(name, partitions=partitions, replication_factor=3, config=config)
         assert wait(lambda: all(it.leader for it in self.admin.describe_topic(name).partitions), PATIENCE), f"{name} lacks leaders"
 
     def topic_id(self, name):
