@@ -147,7 +147,7 @@ pub struct RaftGroup {
     members: Members,
     acknowledged: Arc<Acknowledged>,
     clock: GroupClock,
-    /// The last term whose entries this replica no longer waits for, because its node is sick.
+    /// A replica on a sick node stops waiting for its entries up to this term.
     resigned: watch::Sender<Term>,
     visits: std::sync::Mutex<Visits>,
     /// The callers that wait for this replica as their leader.

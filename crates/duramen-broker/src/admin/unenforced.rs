@@ -49,7 +49,7 @@ fn line(kind: &str, name: &str, settings: &Settings) -> Option<String> {
     (!found.is_empty()).then(|| format!("{kind} {name}: {}", found.join(", ")))
 }
 
-/// Describes the first partition that this node leads, and whose queues exceed its retention.
+/// Describes the first partition that queues keep above its retention. Checks only local leaders.
 fn retention_line(local: &ServingNode, topic: &Topic) -> Option<String> {
     topic.partitions().find_map(|(partition, _)| {
         let excess = describe_excess(local, topic, TopicPartition { topic: topic.id, partition })?;
