@@ -1,6 +1,8 @@
 """What clients see of a node that has stepped aside. The campaign in sick/ measures the times."""
 
 import os
+import socket
+import struct
 import subprocess
 from pathlib import Path
 
@@ -12,6 +14,13 @@ from secured import GRPC, HOST, KAFKA, PATIENCE, PROGRAM, Servers, wait_for
 
 def producer_at(servers, node):
     return Producer({"bootstrap.servers": f"{HOST}:{servers.port(node, KAFKA)}", "log_level": 0})
+
+
+def all_topics_at(servers, node):
+    """Returns the response to Kafka's oldest Metadata request, or nothing if the node closes the connection."""
+    with socket.create_connection((HOST, servers.port(node, KAFKA)), PATIENCE) as connection, connection.makefile("rb") as answer:
+        connection.sendall(struct.pack(">ihhihi", 14, 3, 0, 1, 0, 0))
+        return answer.read(int.from_bytes(answer.read(4), "big"))
 
 
 def test_node_whose_disk_hangs_gets_no_replicas_and_gives_no_stale_answers(tmp_path):
@@ -37,10 +46,12 @@ def test_node_whose_disk_hangs_gets_no_replicas_and_gives_no_stale_answers(tmp_p
 
         run(1, "topic create later --partitions 6 --replicas 2")
         assert {node for it in run(1, "topic describe later")["partitions"] for node in it["replicas"]} == {1, 2}
-        for page in "/v1/queues", "/v1/topics/unknown":
+        for page in "/v1/queues", "/v1/topics", "/v1/topics/unknown":
             wait_for(lambda page=page: "stepped aside: its disk hangs" in servers.page(3, page, tls=False)[1], page)
         error = producer_at(servers, 3).list_topics("later", PATIENCE).topics["later"].error
         assert error is None or error.code() == KafkaError.LEADER_NOT_AVAILABLE
+        assert b"later" in all_topics_at(servers, 1)
+        assert all_topics_at(servers, 3) == b""
 
         os.truncate(delay, 0)
         wait_for(lambda: servers.page(3, "/v1/topics/later", tls=False)[0] == 200)

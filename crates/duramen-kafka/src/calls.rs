@@ -51,11 +51,11 @@ pub(crate) fn answer<'a>(
     mut message: Reader,
 ) -> BoxFuture<'a, Answer> {
     macro_rules! call {
-        ($function:path) => {{
+        ($function:path $(, $fallible:tt)?) => {{
             async move {
                 let request = Wire::read(&mut message)?;
                 let _charge = charge_answers(context, api, &message).await?;
-                let mut answer = $function(context, header, request).await;
+                let mut answer = $function(context, header, request).await $($fallible)?;
                 answer.throttle_time_ms = throttle::delay_ms(context, api);
                 Answer::Ok(Some(response(header, api, &answer)))
             }
@@ -66,7 +66,7 @@ pub(crate) fn answer<'a>(
         Api::Produce | Api::SaslHandshake | Api::SaslAuthenticate => ready(Ok(None)).boxed(),
         Api::Fetch => answer_fetch(context, header, message).boxed(),
         Api::ListOffsets => call!(offsets::list_offsets),
-        Api::Metadata => answer_metadata(context, header, message).boxed(),
+        Api::Metadata => call!(metadata::metadata, ?),
         Api::OffsetCommit => call!(groups::offset_commit),
         Api::OffsetFetch => call!(groups::offset_fetch),
         Api::FindCoordinator if context.broker.is_cut_off() => ready(Err(Rejected::CutOff)).boxed(),
@@ -104,7 +104,7 @@ pub(crate) fn answer<'a>(
         Api::DescribeCluster => call!(cluster::describe_cluster),
         Api::ConsumerGroupHeartbeat => call!(consumers::heartbeat),
         Api::ConsumerGroupDescribe => call!(consumers::describe),
-        Api::DescribeTopicPartitions => call!(metadata::describe_topic_partitions),
+        Api::DescribeTopicPartitions => call!(metadata::describe_topic_partitions, ?),
         Api::ShareGroupHeartbeat => call!(share::members::heartbeat),
         Api::ShareGroupDescribe => call!(share::members::describe),
         Api::ShareFetch => call!(share::deliveries::fetch),
@@ -118,17 +118,6 @@ pub(crate) fn answer<'a>(
         Api::DescribeTransactions => call!(transactions::admin::describe),
         Api::ListTransactions => call!(transactions::admin::list),
     }
-}
-
-async fn answer_metadata(context: &Context, header: &RequestHeader, mut message: Reader) -> Answer {
-    let request = Wire::read(&mut message)?;
-    let _charge = charge_answers(context, Api::Metadata, &message).await?;
-    let mut answer = metadata::metadata(context, header, request).await;
-    if context.broker.is_cut_off() && !metadata::is_served_here(context, &answer) {
-        return Err(Rejected::CutOff);
-    }
-    answer.throttle_time_ms = throttle::delay_ms(context, Api::Metadata);
-    Ok(Some(response(header, Api::Metadata, &answer)))
 }
 
 /// Waits for a limited time for the memory to answer the elements of a request that was read. It

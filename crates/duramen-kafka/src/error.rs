@@ -26,6 +26,9 @@ pub(crate) enum Rejected {
     /// The node knows no leader for the client. librdkafka keeps asking a node that answers.
     #[error("this node is cut off from a majority of the nodes")]
     CutOff,
+    /// The node's list of topics may be outdated, and the protocol has no error code for that.
+    #[error("this node has stepped aside, and may not know all topics")]
+    Outdated,
     /// A fault was injected.
     #[error("an injected fault drops the response")]
     Lost,

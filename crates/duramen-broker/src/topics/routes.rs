@@ -81,6 +81,7 @@ impl Topics {
     /// [`BrokerError`].
     pub fn topic_ids(&self, session: &Session) -> Result<Vec<(String, TopicId)>, BrokerError> {
         let local = self.gate.admit_user(session)?;
+        local.check_metadata_is_current()?;
         let state = local.metadata().state();
         let topics = state.topics().filter(|topic| !topic.is_reserved());
         let topics = topics.filter(|topic| local.is_topic_visible(session, &topic.name));

@@ -10,7 +10,7 @@ use tokio::task::coop::consume_budget;
 use super::{distinct, epoch, node_id, operations};
 use crate::address::{address_of, split_address};
 use crate::context::Context;
-use crate::error::{admin_code, code, topic_code};
+use crate::error::{Rejected, admin_code, code, topic_code};
 use crate::format::RequestHeader;
 use crate::messages::*;
 
@@ -21,11 +21,11 @@ pub(super) async fn metadata(
     context: &Context,
     header: &RequestHeader,
     request: MetadataRequest,
-) -> MetadataResponse {
+) -> Result<MetadataResponse, Rejected> {
     let session = context.session();
     // Without brokers in the response, clients ask another node.
     let Ok(cluster) = context.broker.topics().cluster_routes(&session) else {
-        return MetadataResponse::default();
+        return Ok(MetadataResponse::default());
     };
     // In the oldest version, an empty list stands for all topics.
     let all = request.topics.as_ref().is_none_or(|it| header.version == 0 && it.is_empty());
@@ -34,7 +34,7 @@ pub(super) async fn metadata(
             let asked = topics.into_iter().map(|it| (it.name.unwrap_or_default(), it.topic_id));
             distinct(asked.collect(), Clone::clone)
         }
-        _ => context.broker.topics().topic_ids(&session).unwrap_or_default(),
+        _ => all_topics(context)?,
     };
     let creates = context.options.auto_create_topics
         && !all
@@ -46,7 +46,7 @@ pub(super) async fn metadata(
     let includes_topics = request.include_topic_authorized_operations;
     let found = asked.into_iter().zip(routes).map(|it| topic(context, includes_topics, it));
     let includes_cluster = request.include_cluster_authorized_operations;
-    MetadataResponse {
+    let answer = MetadataResponse {
         brokers: cluster.nodes.iter().filter_map(|node| broker(node, context.side)).collect(),
         cluster_id: Some(cluster.cluster.to_string()),
         controller_id: cluster.controller.map_or(-1, node_id),
@@ -61,16 +61,24 @@ pub(super) async fn metadata(
             .collect(),
         cluster_authorized_operations: operations(context, includes_cluster, Resource::Cluster),
         ..Default::default()
+    };
+    if context.broker.is_cut_off() && !is_served_by(node_id(cluster.this_node), &answer) {
+        return Err(Rejected::CutOff);
+    }
+    Ok(answer)
+}
+
+fn all_topics(context: &Context) -> Result<Asked, Rejected> {
+    match context.broker.topics().topic_ids(&context.session()) {
+        Err(BrokerError::SteppedAside(_)) => Err(Rejected::Outdated),
+        listed => Ok(listed.unwrap_or_default()),
     }
 }
 
-/// Whether an answer lists only nodes, or a partition that this node leads.
-pub(super) fn is_served_here(context: &Context, answer: &MetadataResponse) -> bool {
-    let Ok(cluster) = context.broker.topics().cluster_routes(&context.session()) else {
-        return false;
-    };
+/// Whether an answer lists only nodes, or a partition that a node leads.
+fn is_served_by(node: i32, answer: &MetadataResponse) -> bool {
     let mut partitions = answer.topics.iter().flat_map(|topic| &topic.partitions);
-    answer.topics.is_empty() || partitions.any(|it| it.leader_id == node_id(cluster.this_node))
+    answer.topics.is_empty() || partitions.any(|it| it.leader_id == node)
 }
 
 /// Finds topics, and creates missing ones if that is allowed.
@@ -185,9 +193,9 @@ pub(super) async fn describe_topic_partitions(
     context: &Context,
     _: &RequestHeader,
     request: DescribeTopicPartitionsRequest,
-) -> DescribeTopicPartitionsResponse {
+) -> Result<DescribeTopicPartitionsResponse, Rejected> {
     let mut asked: Asked = if request.topics.is_empty() {
-        context.broker.topics().topic_ids(&context.session()).unwrap_or_default()
+        all_topics(context)?
     } else {
         request.topics.into_iter().map(|topic| (topic.name, TopicId::NIL)).collect()
     };
@@ -222,7 +230,7 @@ pub(super) async fn describe_topic_partitions(
             break;
         }
     }
-    answer
+    Ok(answer)
 }
 
 /// Converts a topic to the form of `DescribeTopicPartitions`.
