@@ -38,6 +38,7 @@ def test_node_whose_disk_hangs_gets_no_replicas_and_gives_no_stale_answers(tmp_p
         if "syncs.so" not in Path(f"/proc/{servers.processes[3].pid}/maps").read_text():
             pytest.skip("a static program cannot preload a library")
         run(1, "topic create earlier --partitions 1")
+        run(1, "topic create single --partitions 3 --replicas 1")
         os.truncate(delay, 3_600_000)
         producer = producer_at(servers, 1)
         producer.produce("earlier", b"starts a sync")
@@ -50,6 +51,8 @@ def test_node_whose_disk_hangs_gets_no_replicas_and_gives_no_stale_answers(tmp_p
             wait_for(lambda page=page: "stepped aside: its disk hangs" in servers.page(3, page, tls=False)[1], page)
         error = producer_at(servers, 3).list_topics("later", PATIENCE).topics["later"].error
         assert error is None or error.code() == KafkaError.LEADER_NOT_AVAILABLE
+        doctor = servers.spawn("doctor", stdout=subprocess.PIPE).communicate(timeout=PATIENCE)[0]
+        assert "replicas on nodes 3; 0 in sync" in doctor
         assert b"later" in all_topics_at(servers, 1)
         assert all_topics_at(servers, 3) == b""
 

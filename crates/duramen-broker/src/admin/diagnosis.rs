@@ -8,6 +8,7 @@ use duramen_boxed::boxed;
 use duramen_metadata::{Node, Topic};
 use duramen_node::identify;
 use duramen_raft::GroupId;
+use duramen_raft::Sickness;
 use duramen_types::{NodeId, PartitionId, TopicPartition};
 use futures::future::join_all;
 
@@ -127,13 +128,16 @@ impl Admin {
 }
 
 fn partitions(local: &ServingNode, topic: &Arc<Topic>) -> Vec<PartitionReport> {
+    // The only replica of a partition keeps its leadership, although it can store nothing.
+    let hangs = local.sickness() == Some(Sickness::DiskHangs);
     let reports = topic.partitions().map(|(partition, placement)| {
         let id = TopicPartition { topic: topic.id, partition };
         let handle = local.replicas.get(id);
+        let found = ResolvedPartition { topic: Arc::clone(topic), id };
         PartitionReport {
             id: partition,
             replicas: placement.replicas.iter().map(|replica| replica.node).collect(),
-            in_sync: topics::in_sync(local, &ResolvedPartition { topic: Arc::clone(topic), id }),
+            in_sync: if hangs { Vec::new() } else { topics::in_sync(local, &found) },
             problem: local.replicas.problem(id),
             bytes: handle.iter().flat_map(|it| it.group.segments()).map(|it| it.bytes).sum(),
             traffic: handle.map(|handle| WriteQueue::of(&handle).traffic.get()).unwrap_or_default(),
