@@ -1,6 +1,7 @@
 """What clients see of a node that has stepped aside. The campaign in sick/ measures the times."""
 
 import os
+import signal
 import socket
 import struct
 import subprocess
@@ -8,8 +9,9 @@ from pathlib import Path
 
 import pika
 import pytest
+import requests
 from confluent_kafka import KafkaError, KafkaException, Producer
-from secured import GRPC, HOST, KAFKA, PATIENCE, PROGRAM, Servers, wait_for
+from secured import GRPC, HOST, HTTP, KAFKA, PATIENCE, PROGRAM, Servers, wait_for
 
 
 def producer_at(servers, node):
@@ -90,3 +92,18 @@ def test_node_without_a_majority_keeps_only_the_clients_that_it_can_serve(tmp_pa
         routes = producer_at(servers, 1).list_topics("single", PATIENCE)
         assert set(routes.brokers) == {1, 2, 3}
         assert 1 in [it.leader for it in routes.topics["single"].partitions.values()]
+
+
+@pytest.mark.parametrize(
+    ("path", "body", "code"),
+    [("/v1/topics", {"name": "new"}, "UNKNOWN_OUTCOME"), ("/v1/topics/new/records", {"records": [{"value": "a"}]}, "UNAVAILABLE")],
+)
+def test_only_a_change_has_an_unknown_outcome(tmp_path, path, body, code):
+    with Servers(tmp_path, 3) as servers:
+        servers.start(servers.ids, "off")
+        leader = servers.json("cluster describe", login="")["controller"]
+        asked, *paused = sorted(servers.ids, key=lambda node: node == leader)
+        for node in paused:
+            servers.processes[node].send_signal(signal.SIGSTOP)
+        answer = requests.post(f"http://{HOST}:{servers.port(asked, HTTP)}{path}", json=body, timeout=PATIENCE)
+        assert answer.json()["error"] == code

@@ -326,10 +326,26 @@ impl MetadataWriter {
                 }
             };
             if Instant::now() + wait > deadline {
+                if uncertain {
+                    return Err(ProposeError::Unknown.into());
+                }
                 return Err(MetadataError::Unavailable { reason });
             }
             tokio::time::sleep(wait).await;
             wait = (wait * 2).min(Duration::from_millis(500));
+        }
+    }
+
+    /// Proposes a command that changes nothing for its caller unless it returns. An unknown outcome
+    /// is then a plain failure, after which a client may repeat its call.
+    pub async fn propose_harmless(&self, command: &Command) -> Result<Outcome, MetadataError> {
+        match self.propose(command).await {
+            Ok((_, outcome)) => Ok(outcome),
+            Err(MetadataError::Propose(ProposeError::Unknown)) => {
+                let reason = "the metadata group did not answer".to_owned();
+                Err(MetadataError::Unavailable { reason })
+            }
+            Err(error) => Err(error),
         }
     }
 

@@ -7,8 +7,7 @@ use std::time::Duration;
 use duramen_boxed::boxed;
 use duramen_metadata::{Node, Topic};
 use duramen_node::identify;
-use duramen_raft::GroupId;
-use duramen_raft::Sickness;
+use duramen_raft::{GroupId, Sickness};
 use duramen_types::{NodeId, PartitionId, TopicPartition};
 use futures::future::join_all;
 

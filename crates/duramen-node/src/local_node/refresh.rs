@@ -55,7 +55,7 @@ async fn refresh(local: &LocalNode, interval: Duration) -> Result<(), MetadataEr
             tokio::time::sleep_until(last + interval).await;
         }
         let started = Instant::now();
-        local.writer.propose(&Command::MarkFormed(Vec::new())).await?;
+        local.writer.propose_harmless(&Command::MarkFormed(Vec::new())).await?;
         *refreshed_at = Some(started);
         Ok::<_, MetadataError>(())
     };
