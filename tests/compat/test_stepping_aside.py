@@ -7,6 +7,7 @@ import struct
 import subprocess
 from pathlib import Path
 
+import amqp1
 import pika
 import pytest
 import requests
@@ -16,6 +17,11 @@ from secured import GRPC, HOST, HTTP, KAFKA, PATIENCE, PROGRAM, Servers, wait_fo
 
 def producer_at(servers, node):
     return Producer({"bootstrap.servers": f"{HOST}:{servers.port(node, KAFKA)}", "log_level": 0})
+
+
+def call_sqs(port, action, **fields):
+    headers = {"x-amz-target": f"AmazonSQS.{action}", "content-type": "application/x-amz-json-1.0"}
+    return requests.post(f"http://{HOST}:{port}", json=fields, headers=headers, timeout=PATIENCE)
 
 
 def all_topics_at(servers, node):
@@ -66,7 +72,8 @@ def test_node_whose_disk_hangs_gets_no_replicas_and_gives_no_stale_answers(tmp_p
 def test_node_without_a_majority_keeps_only_the_clients_that_it_can_serve(tmp_path):
     with Servers(tmp_path, 3) as servers:
         amqp = servers.port(4, GRPC)
-        servers.start(servers.ids, "off", options=lambda node: f"--amqp-listen {HOST}:{amqp}" * (node == 1))
+        sqs = servers.port(4, HTTP)
+        servers.start(servers.ids, "off", options=lambda node: f"--amqp-listen {HOST}:{amqp} --sqs-listen {HOST}:{sqs}" * (node == 1))
         servers.run("topic create replicated --partitions 3", login="")
         servers.run("topic create single --partitions 3 --replicas 1", login="")
         connection = pika.BlockingConnection(pika.ConnectionParameters(HOST, amqp))
@@ -75,12 +82,19 @@ def test_node_without_a_majority_keeps_only_the_clients_that_it_can_serve(tmp_pa
         channel.basic_publish("", "jobs", b"cannot be requeued")
         wait_for(lambda: channel.basic_get("jobs")[0])
         wait_for(lambda: '"leader":1' in servers.page(1, "/v1/topics/single", tls=False)[1])
+        service_bus = socket.create_connection((HOST, amqp), PATIENCE)
+        opening = amqp1.described(amqp1.OPEN, amqp1.text("test"))
+        service_bus.sendall(b"AMQP\0\1\0\0" + struct.pack(">IBBH", 8 + len(opening), 2, 0, 0) + opening)
+        url = call_sqs(sqs, "CreateQueue", QueueName="tasks").json()["QueueUrl"]
         for node in 2, 3:
             servers.processes[node].kill()
 
         with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320.*cut off from a majority"):
             # Repeating the call that requeues the message would take 30 s.
             wait_for(connection.process_data_events, patience=30)
+        with service_bus, service_bus.makefile("rb") as frames:
+            assert b"cut off from a majority" in frames.read()
+        assert call_sqs(sqs, "SendMessage", QueueUrl=url, MessageBody="a").status_code == 503
 
         def is_refused():
             try:
