@@ -121,3 +121,11 @@ def test_only_a_change_has_an_unknown_outcome(tmp_path, path, body, code):
             servers.processes[node].send_signal(signal.SIGSTOP)
         answer = requests.post(f"http://{HOST}:{servers.port(asked, HTTP)}{path}", json=body, timeout=PATIENCE)
         assert answer.json()["error"] == code
+
+
+def test_lists_name_the_leaders_of_partitions_on_other_nodes(tmp_path):
+    with Servers(tmp_path, 3) as servers:
+        servers.start(servers.ids, "off")
+        servers.run("topic create single --partitions 3 --replicas 1", login="")
+        wait_for(lambda: {it["leader"] for it in servers.json("topic list", login="")[0]["partitions"]} == {1, 2, 3})
+        assert [it["leaders"] for it in servers.json("cluster describe", login="")["nodes"]] == [1, 1, 1]

@@ -274,7 +274,16 @@ impl Topics {
         local.check_metadata_is_current()?;
         let mut topics: Vec<_> = local.metadata().state().topics().cloned().collect();
         topics.retain(|topic| local.is_topic_visible(session, &topic.name));
-        let described = topics.iter().map(|topic| describe(local, session, topic)).collect();
+        let elsewhere = routes::find_remote_leaders(local, topics.iter()).await;
+        let mut described: Vec<_> = topics.iter().map(|it| describe(local, session, it)).collect();
+        for topic in &mut described {
+            for partition in &mut topic.partitions {
+                let id = TopicPartition { topic: topic.id, partition: partition.id };
+                if let Some((node, term)) = elsewhere.get(&id) {
+                    partition.leader = Some((*node, term.unwrap_or(Term::ZERO)));
+                }
+            }
+        }
         Ok((described, local.metadata().applied()))
     }
 

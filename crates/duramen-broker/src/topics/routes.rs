@@ -152,7 +152,7 @@ async fn wait_for_leaders(local: &Arc<ServingNode>, topic: &mut Arc<Topic>) {
 
 /// Finds the leaders of partitions without a replica on this node. The replicas of a sick node do not
 /// learn of new leaders, so it asks for all.
-async fn find_remote_leaders(
+pub(super) async fn find_remote_leaders(
     local: &Arc<ServingNode>,
     topics: impl Iterator<Item = &Arc<Topic>>,
 ) -> BTreeMap<TopicPartition, (NodeId, Option<Term>)> {
