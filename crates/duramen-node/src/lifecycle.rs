@@ -286,7 +286,7 @@ impl Lifecycle {
         };
         let host = RaftHost::open(&self.env, &self.options.dir, own, self.fail_stop.clone())?;
         let memory = self.options.memory;
-        host.set_memory_limits(memory.logs());
+        host.set_memory_limits(memory.logs(), memory.link_bytes());
         host.set_journal_bytes(self.options.journal_bytes.unwrap_or(memory.journal_bytes()));
         for founder in identity.founders().iter().filter(|founder| founder.node != 0) {
             host.set_node_address(NodeId::new(founder.node), &founder.peer_address);

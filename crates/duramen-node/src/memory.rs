@@ -1,7 +1,7 @@
 //! Divides the memory of a node among its buffers and caches.
 //!
 //! The shares are fixed, so no use can wait for memory that another one holds. What they leave is
-//! for the links to other nodes, the state of replicas and features, and the allocator.
+//! for the state of replicas and features, and for the allocator.
 
 use duramen_log::{JOURNAL_BYTES, LogMemoryLimits};
 use duramen_net::MemoryLimits;
@@ -76,6 +76,12 @@ impl MemoryBudget {
         }
     }
 
+    /// The memory for requests that other nodes have not answered.
+    #[must_use]
+    pub fn link_bytes(self) -> usize {
+        self.share(64 * MIB, 256 * MIB)
+    }
+
     /// The size of a new journal, whose frames are also in memory.
     #[must_use]
     pub fn journal_bytes(self) -> u64 {
@@ -118,12 +124,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_leave_a_seventh_of_every_budget() {
+    fn shares_leave_a_tenth_of_every_budget() {
         for mebibytes in [0, 512, 513, 1_000, 1_706, 2_048, 1 << 20] {
             let budget = MemoryBudget::new(mebibytes * MIB);
             let logs = budget.logs();
             let of_features = budget.clients().node_bytes
                 + budget.clients().unread_bytes
+                + budget.link_bytes()
                 + budget.queue_cache_bytes()
                 + budget.queue_call_bytes()
                 + budget.exclusive_queue_bytes()
@@ -135,7 +142,10 @@ mod tests {
                 + logs.page_table_bytes
                 + budget.journal_bytes()
                 + budget.tier_cache_bytes();
-            assert!(of_features as u64 + of_storage <= budget.bytes() as u64 / 7 * 6, "{budget:?}");
+            assert!(
+                of_features as u64 + of_storage <= budget.bytes() as u64 / 10 * 9,
+                "{budget:?}"
+            );
         }
     }
 }

@@ -196,8 +196,9 @@ impl RaftHost {
         self.journal.set_bytes(bytes);
     }
 
-    /// Limits the memory that all logs share.
-    pub fn set_memory_limits(&self, limits: LogMemoryLimits) {
+    /// Limits the memory that all logs share, and that of all links.
+    pub fn set_memory_limits(&self, limits: LogMemoryLimits, link_bytes: usize) {
+        self.links.set_memory(link_bytes);
         self.groups.memory.set_limits(limits);
     }
 

@@ -1,7 +1,7 @@
 //! The links of this node to all others, and their addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -28,6 +28,8 @@ pub(crate) struct Links {
     is_crowded: AtomicBool,
     /// How late the timers of the busiest node are.
     delay_ms: AtomicU32,
+    /// The memory for unanswered requests to all nodes.
+    bytes_max: AtomicUsize,
 }
 
 #[derive(Debug)]
@@ -49,6 +51,20 @@ impl Links {
             connected,
             is_crowded,
             delay_ms: AtomicU32::new(0),
+            bytes_max: AtomicUsize::new(usize::MAX),
+        }
+    }
+
+    /// Limits the memory for unanswered requests to all nodes.
+    pub(crate) fn set_memory(&self, bytes: usize) {
+        self.bytes_max.store(bytes, Ordering::Relaxed);
+        self.divide_memory(&self.lock());
+    }
+
+    /// The parts are equal, so that a slow node takes nothing from the others.
+    fn divide_memory(&self, peers: &BTreeMap<NodeId, Peer>) {
+        for peer in peers.values() {
+            peer.bulk.window().share(self.bytes_max.load(Ordering::Relaxed), peers.len());
         }
     }
 
@@ -95,11 +111,14 @@ impl Links {
             is_silent: false,
         };
         peers.insert(node, peer);
+        self.divide_memory(&peers);
     }
 
     /// Closes the links to all nodes except `nodes`.
     pub(crate) fn retain(&self, nodes: &BTreeSet<NodeId>) {
-        self.lock().retain(|node, _| nodes.contains(node));
+        let mut peers = self.lock();
+        peers.retain(|node, _| nodes.contains(node));
+        self.divide_memory(&peers);
     }
 
     /// Returns the address of a node, if known.

@@ -25,12 +25,18 @@ pub(super) enum Rank {
 }
 
 /// The window of one link.
-#[derive(Default)]
 pub(super) struct Window(Mutex<State>);
+
+impl Default for Window {
+    fn default() -> Self {
+        Self(Mutex::new(State { unanswered_max: limits::LINK_BYTES_MAX, ..State::default() }))
+    }
+}
 
 #[derive(Default)]
 struct State {
     unanswered: usize,
+    unanswered_max: usize,
     unreceived: usize,
     catch_up_turns: usize,
     catch_up_reads: usize,
@@ -48,12 +54,12 @@ impl State {
         match rank {
             Rank::Urgent => true,
             Rank::Live => {
-                self.unanswered < limits::LINK_BYTES_MAX && self.is_shorter(limits::LIVE_QUEUE)
+                self.unanswered < self.unanswered_max && self.is_shorter(limits::LIVE_QUEUE)
             }
             Rank::CatchUp if self.catch_up_turns == 0 => true,
             Rank::CatchUp => {
                 self.catch_up_reads < limits::CATCH_UP_READS
-                    && self.unanswered < limits::LINK_BYTES_MAX / 2
+                    && self.unanswered < self.unanswered_max / 2
                     && self.is_shorter(limits::CATCH_UP_QUEUE)
             }
         }
@@ -111,6 +117,12 @@ impl Window {
         let (waiter, turn) = oneshot::channel();
         self.change(|state| state.waiting(rank).push_back(waiter));
         turn.await.expect("the window keeps its waiters")
+    }
+
+    /// Limits the bytes without a response to an equal part of what some links share.
+    pub(super) fn share(self: &Arc<Self>, bytes: usize, links: usize) {
+        let part = (bytes / links).clamp(limits::TURN_BYTES, limits::LINK_BYTES_MAX);
+        self.change(|state| state.unanswered_max = part);
     }
 
     /// Sets the first estimate of a new connection's round trip.
@@ -276,6 +288,16 @@ mod tests {
         assert!(window.try_turn(Rank::Urgent).is_some());
         drop(unanswered);
         assert_eq!(window.unanswered(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn links_to_many_nodes_take_no_more_than_their_share() {
+        for (links, expected) in [(1, 32), (2, 32), (8, 8), (1_000, 1)] {
+            let window = Arc::<Window>::default();
+            window.share(64 * MIB, links);
+            let turns: Vec<_> = (0..100).flat_map(|_| fill(&window, Rank::Live).0).collect();
+            assert_eq!(turns.len(), expected);
+        }
     }
 
     #[tokio::test(start_paused = true)]
