@@ -250,9 +250,14 @@ fn control(size: &Size) -> std::io::Result<Vec<Finding>> {
 /// Runs one seed. The detectors are in the same directory as this program.
 fn detect(detector: Detector, seed: u64, bug: Option<Planted>) -> std::io::Result<Output> {
     let own = std::env::current_exe()?;
-    let program = own.with_file_name(format!("duramen-{}", detector.name()));
-    let mut command = Command::new(program);
-    command.args(detector.arguments(seed)).stdin(Stdio::null());
+    let (program, subcommand) = match detector {
+        Detector::CrashPoints | Detector::Corruption => {
+            ("duramen-campaigns", Some(detector.name()))
+        }
+        _ => ("duramen-sim", None),
+    };
+    let mut command = Command::new(own.with_file_name(program));
+    command.args(subcommand).args(detector.arguments(seed)).stdin(Stdio::null());
     if let Some(bug) = bug {
         command.args(["--planted", bug.name()]);
     }

@@ -60,7 +60,8 @@ fn acknowledged_records_survive_packet_loss() {
     if let Err(reason) = namespaces::available() {
         return say(format_args!("SKIPPED: {reason}"));
     }
-    let output = std::process::Command::new(env!("CARGO_BIN_EXE_duramen-chaos"))
+    let output = std::process::Command::new(env!("CARGO_BIN_EXE_duramen-campaigns"))
+        .arg("chaos")
         .args(["--network", "namespaces", "--nemeses", "cut-leader,cut-one-way,cut-minority"])
         .args(["--rounds", &size("DURAMEN_CHAOS_ROUNDS", 3).to_string()])
         .env("DURAMEN_PROGRAM", program())

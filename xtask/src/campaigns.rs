@@ -8,27 +8,26 @@ use crate::process::{cargo_command, succeeds};
 pub(crate) struct Campaign {
     pub(crate) name: &'static str,
     binary: &'static str,
-    /// Arguments that precede those of the user.
-    before: &'static [&'static str],
+    subcommand: Option<&'static str>,
     features: &'static str,
 }
 
-const fn campaign(name: &'static str, binary: &'static str) -> Campaign {
-    Campaign { name, binary, before: &[], features: "" }
+const fn campaign(name: &'static str) -> Campaign {
+    Campaign { name, binary: "duramen-campaigns", subcommand: Some(name), features: "" }
 }
 
 pub(crate) const ALL: [Campaign; 11] = [
-    Campaign { before: &["sweep"], ..campaign("sim", "duramen-sim") },
-    campaign("crashpoints", "duramen-crashpoints"),
-    campaign("corrupt", "duramen-corrupt"),
-    campaign("chaos", "duramen-chaos"),
-    campaign("powercut", "duramen-powercut"),
-    campaign("groups", "duramen-groups"),
-    campaign("queues", "duramen-queues"),
-    campaign("hostile", "duramen-hostile"),
-    campaign("life", "duramen-life"),
-    Campaign { features: "planted", ..campaign("mutants", "duramen-mutants") },
-    campaign("fuzz", "duramen-fuzz"),
+    Campaign { binary: "duramen-sim", subcommand: Some("sweep"), ..campaign("sim") },
+    campaign("crashpoints"),
+    campaign("corrupt"),
+    campaign("chaos"),
+    campaign("powercut"),
+    campaign("groups"),
+    campaign("queues"),
+    campaign("hostile"),
+    campaign("life"),
+    Campaign { features: "planted", ..campaign("mutants") },
+    Campaign { binary: "duramen-fuzz", subcommand: None, ..campaign("fuzz") },
 ];
 
 /// The cargo arguments for building and running the test programs.
@@ -47,6 +46,6 @@ pub(crate) fn run(root: &Path, campaign: &Campaign, arguments: &[String]) -> boo
     building.arg("build").args(PACKAGE).args(["--bins", "--features", campaign.features]);
     let mut running = cargo_command(root);
     running.arg("run").args(PACKAGE).args(["--features", campaign.features]);
-    running.args(["--bin", campaign.binary, "--"]).args(campaign.before).args(arguments);
+    running.args(["--bin", campaign.binary, "--"]).args(campaign.subcommand).args(arguments);
     succeeds(&mut building) && succeeds(&mut running)
 }

@@ -11,14 +11,11 @@ use duramen_tests::corrupt::{Options, run};
 /// always be detected, must never be served to clients, and must not be mistaken for a torn write
 /// if the data was acknowledged.
 #[derive(Debug, Parser)]
-#[command(
-    name = "duramen-corrupt",
-    after_help = "Examples:\n  \
+#[command(after_help = "Examples:\n  \
         cargo xtask corrupt --files 20000\n  \
         cargo xtask corrupt --files 20000 --table\n  \
-        cargo xtask corrupt --files 1 --from 4711"
-)]
-struct Arguments {
+        cargo xtask corrupt --files 1 --from 4711")]
+pub(crate) struct Arguments {
     /// Number of cases. Damage that changes nothing is a case, but does not count as a damaged
     /// file.
     #[arg(long, default_value_t = 4000)]
@@ -36,8 +33,7 @@ struct Arguments {
     ending: Ending,
 }
 
-fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+pub(crate) fn main(arguments: Arguments) -> ExitCode {
     if let Err(code) = arguments.ending.plant() {
         return code;
     }

@@ -15,7 +15,7 @@ use duramen_tests::queues::{self, Hold, Report};
   cargo xtask queues
   cargo xtask queues hold carry
   cargo xtask queues scheduled --size 20000")]
-struct Arguments {
+pub(crate) struct Arguments {
     /// The scenarios to run [default: all]
     scenarios: Vec<Scenario>,
     /// Replaces the first number in the description of a scenario
@@ -67,12 +67,9 @@ async fn run(scenario: Scenario, program: &Path, size: Option<u64>) -> Outcome<R
 }
 
 #[tokio::main]
-async fn main() -> ExitCode {
-    let Arguments { scenarios, size, json, program } = Arguments::parse();
-    let program = program.unwrap_or_else(|| {
-        let own = std::env::current_exe().unwrap_or_default();
-        own.with_file_name("duramen-under-test")
-    });
+pub(crate) async fn main(arguments: Arguments) -> ExitCode {
+    let Arguments { scenarios, size, json, program } = arguments;
+    let program = program.unwrap_or_else(crate::program_under_test);
     let mut code = ExitCode::SUCCESS;
     for scenario in if scenarios.is_empty() { Scenario::value_variants() } else { &scenarios } {
         let name = format!("{scenario:?}").to_lowercase();

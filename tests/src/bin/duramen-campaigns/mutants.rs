@@ -14,7 +14,7 @@ use duramen_tests::mutants::{Size, run};
 #[derive(Debug, Parser)]
 #[command(after_help = "Examples:\n  cargo xtask mutants\n  \
     cargo xtask mutants --bug forget-vote --starts 9\n  cargo xtask mutants --json")]
-struct Arguments {
+pub(crate) struct Arguments {
     /// Use only this bug. Can be repeated. The default is all bugs.
     #[arg(long = "bug", value_parser = parse_bug)]
     bugs: Vec<Planted>,
@@ -37,8 +37,7 @@ fn parse_bug(name: &str) -> Result<Planted, String> {
     Planted::parse(name).ok_or_else(|| format!("unknown bug, must be one of {}", names.join(", ")))
 }
 
-fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+pub(crate) fn main(arguments: Arguments) -> ExitCode {
     let bugs = match arguments.bugs.as_slice() {
         [] => Planted::ALL.to_vec(),
         chosen => chosen.to_vec(),

@@ -22,8 +22,8 @@ DURAMEN_PROGRAM selects another program to test, such as a release build.";
 /// Injects faults into clusters of real processes under load and checks that no acknowledged record
 /// is lost.
 #[derive(Debug, Parser)]
-#[command(name = "duramen-chaos", after_help = EXAMPLES)]
-struct Arguments {
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Arguments {
     /// Number of rounds, with one fault each
     #[arg(long, default_value_t = 30)]
     rounds: u64,
@@ -53,8 +53,7 @@ struct Arguments {
     json: bool,
 }
 
-fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+pub(crate) fn main(arguments: Arguments) -> ExitCode {
     if arguments.network == Network::Namespaces && !namespaces::is_inside() {
         return match namespaces::available().and_then(|()| namespaces::enter().map_err(text)) {
             Ok(code) => code.into(),
@@ -73,7 +72,7 @@ fn text(error: std::io::Error) -> String {
 }
 
 fn fail(error: &str) -> ExitCode {
-    progress(format_args!("duramen-chaos: {error}"));
+    progress(format_args!("FAILED: {error}"));
     ExitCode::FAILURE
 }
 
@@ -104,9 +103,5 @@ async fn rounds(arguments: &Arguments) -> (Figures, Vec<Finding>) {
 
 /// Returns the path of the program under test.
 fn program() -> PathBuf {
-    let beside = || {
-        let this = std::env::current_exe().unwrap_or_default();
-        this.with_file_name("duramen-under-test")
-    };
-    std::env::var_os("DURAMEN_PROGRAM").map_or_else(beside, PathBuf::from)
+    std::env::var_os("DURAMEN_PROGRAM").map_or_else(crate::program_under_test, PathBuf::from)
 }

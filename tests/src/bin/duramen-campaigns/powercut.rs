@@ -16,7 +16,7 @@ use duramen_tests::powercut::{PowercutOptions, Target, control, run};
   cargo xtask powercut --rounds 50
   cargo xtask powercut --rounds 1 --from 17 --seed 3   repeat one round
   cargo xtask powercut --control                       with lying disks, must detect a loss")]
-struct Arguments {
+pub(crate) struct Arguments {
     /// Number of rounds, about 5 seconds each
     #[arg(long, default_value_t = 10)]
     rounds: u64,
@@ -44,16 +44,12 @@ struct Arguments {
 }
 
 #[tokio::main]
-async fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+pub(crate) async fn main(arguments: Arguments) -> ExitCode {
     if let Err(reason) = FaultFs::available() {
         progress(format_args!("cannot run here: {reason}"));
         return ExitCode::FAILURE;
     }
-    let program = arguments.program.unwrap_or_else(|| {
-        let own = std::env::current_exe().unwrap_or_default();
-        own.with_file_name("duramen-under-test")
-    });
+    let program = arguments.program.unwrap_or_else(crate::program_under_test);
     let options = PowercutOptions {
         program,
         nodes: arguments.nodes,

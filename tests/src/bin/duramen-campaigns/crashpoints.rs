@@ -10,14 +10,11 @@ use duramen_tests::crashpoints::{FaultKind, Only, Options, SUBJECTS, Tally, run}
 /// recovery: no acknowledged data is lost, no deleted data returns, and a power failure is never
 /// reported as damage.
 #[derive(Debug, Parser)]
-#[command(
-    name = "duramen-crashpoints",
-    after_help = "Examples:\n  \
+#[command(after_help = "Examples:\n  \
         cargo xtask crashpoints --traces 200\n  \
         cargo xtask crashpoints --traces 1 --from 17 --subject votes --only point:132\n  \
-        cargo xtask crashpoints --list"
-)]
-struct Arguments {
+        cargo xtask crashpoints --list")]
+pub(crate) struct Arguments {
     /// Number of seeds. Each seed runs one trace of every subject.
     #[arg(long, default_value_t = 20)]
     traces: u64,
@@ -40,8 +37,7 @@ struct Arguments {
     ending: Ending,
 }
 
-fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+pub(crate) fn main(arguments: Arguments) -> ExitCode {
     if arguments.list {
         SUBJECTS.iter().for_each(|subject| progress(subject.name));
         FaultKind::ALL.iter().for_each(progress);

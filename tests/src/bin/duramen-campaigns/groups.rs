@@ -15,7 +15,7 @@ use duramen_tests::groups::{ChurnOptions, ManyOptions, MoveOptions, churn, many,
   cargo xtask groups moves --partitions 60 --members 5
   cargo xtask groups many --groups 10000 --offsets 10
   cargo xtask groups zombie")]
-struct Arguments {
+pub(crate) struct Arguments {
     #[command(subcommand)]
     what: What,
     /// Print the results as one JSON object
@@ -78,12 +78,8 @@ enum What {
 }
 
 #[tokio::main]
-async fn main() -> ExitCode {
-    let arguments = Arguments::parse();
-    let program = arguments.program.unwrap_or_else(|| {
-        let own = std::env::current_exe().unwrap_or_default();
-        own.with_file_name("duramen-under-test")
-    });
+pub(crate) async fn main(arguments: Arguments) -> ExitCode {
+    let program = arguments.program.unwrap_or_else(crate::program_under_test);
     let done = match arguments.what {
         What::Churn { records, partitions, consumers, seconds, coordinator_kills, seed } => {
             let options =

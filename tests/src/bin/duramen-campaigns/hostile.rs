@@ -15,7 +15,7 @@ use duramen_tests::hostile::{CrowdOptions, HostileOptions, crowd, hostile};
   cargo xtask hostile --minutes 60
   cargo xtask hostile --kafka --minutes 10 --idle 5000 --slow 200
   cargo xtask hostile --crowd 1000 --memory-mb 1024,768,512,384,256,192,128")]
-struct Arguments {
+pub(crate) struct Arguments {
     /// Duration of the run; with --memory-mb, duration for each limit
     #[arg(long, default_value_t = 1.0)]
     minutes: f64,
@@ -58,14 +58,10 @@ struct Arguments {
 }
 
 #[tokio::main]
-async fn main() -> ExitCode {
+pub(crate) async fn main(arguments: Arguments) -> ExitCode {
     // Every client has several connections.
     duramen_env::raise_open_files();
-    let arguments = Arguments::parse();
-    let program = arguments.program.clone().unwrap_or_else(|| {
-        let own = std::env::current_exe().unwrap_or_default();
-        own.with_file_name("duramen-under-test")
-    });
+    let program = arguments.program.clone().unwrap_or_else(crate::program_under_test);
     let Ok(time) = Duration::try_from_secs_f64(arguments.minutes * 60.0) else {
         progress("--minutes must be a positive number");
         return ExitCode::FAILURE;

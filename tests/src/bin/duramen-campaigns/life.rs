@@ -12,7 +12,7 @@ use duramen_tests::life::{LifeOptions, run};
 #[derive(Debug, Parser)]
 #[command(after_help = "Example:
   cargo xtask life --rounds 20 --seed 7")]
-struct Arguments {
+pub(crate) struct Arguments {
     /// Number of rounds, with one change of the cluster each
     #[arg(long, default_value_t = 20)]
     rounds: u64,
@@ -28,12 +28,9 @@ struct Arguments {
 }
 
 #[tokio::main]
-async fn main() -> ExitCode {
-    let Arguments { rounds, seed, json, program } = Arguments::parse();
-    let program = program.unwrap_or_else(|| {
-        let own = std::env::current_exe().unwrap_or_default();
-        own.with_file_name("duramen-under-test")
-    });
+pub(crate) async fn main(arguments: Arguments) -> ExitCode {
+    let Arguments { rounds, seed, json, program } = arguments;
+    let program = program.unwrap_or_else(crate::program_under_test);
     match run(&LifeOptions { program, rounds, seed }).await {
         Ok((figures, findings)) => finish(&figures, &findings, json),
         Err(error) => {
