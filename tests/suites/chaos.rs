@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use duramen_tests::chaos::campaign::{RunOptions, run};
 use duramen_tests::chaos::scenarios::{ALL, run_one};
-use duramen_tests::chaos::{LOAD, Nemesis, Network, namespaces};
+use duramen_tests::chaos::{LOAD, Nemesis, Network};
 use duramen_tests::processes::LoadOptions;
 use duramen_tests::processes::{say, size};
 
@@ -27,6 +27,7 @@ const QUICK: [Nemesis; 11] = [
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn acknowledged_records_survive_all_faults() {
     let nemeses = QUICK.to_vec();
     let options = RunOptions {
@@ -46,6 +47,7 @@ async fn acknowledged_records_survive_all_faults() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn scenarios_that_broke_other_systems_pass() {
     for scenario in ALL.into_iter().filter(|scenario| scenario.quick) {
         let figures = run_one(&program(), scenario, 1).await;
@@ -56,10 +58,8 @@ async fn scenarios_that_broke_other_systems_pass() {
 
 /// Repeats the network faults with namespaces, which really drop packets.
 #[test]
+#[ignore = "needs network namespaces"]
 fn acknowledged_records_survive_packet_loss() {
-    if let Err(reason) = namespaces::available() {
-        return say(format_args!("SKIPPED: {reason}"));
-    }
     let output = std::process::Command::new(env!("CARGO_BIN_EXE_duramen-campaigns"))
         .arg("chaos")
         .args(["--network", "namespaces", "--nemeses", "cut-leader,cut-one-way,cut-minority"])

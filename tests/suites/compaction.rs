@@ -5,6 +5,7 @@ use duramen_tests::compaction::run;
 use duramen_tests::processes::{say, size};
 
 #[test]
+#[ignore = "long"]
 fn replicas_keep_exactly_the_last_values_under_faults() {
     for seed in 0..size("DURAMEN_COMPACTION_SEEDS", 2) {
         let figures = run(seed).unwrap_or_else(|error| panic!("seed {seed}: {error}"));

@@ -24,6 +24,7 @@ fn sweep(subject: &str, faults_max: u64) {
 }
 
 #[test]
+#[ignore = "long"]
 fn log_with_small_segments_survives_every_crash_point() {
     sweep("log-small-segments", 2);
 }
@@ -34,11 +35,13 @@ fn log_with_a_low_limit_of_unsynced_data_survives_every_crash_point() {
 }
 
 #[test]
+#[ignore = "long"]
 fn journal_survives_every_crash_point() {
     sweep("journal", 2);
 }
 
 #[test]
+#[ignore = "long"]
 fn votes_survive_every_crash_point() {
     sweep("votes", 2);
 }
@@ -49,6 +52,7 @@ fn identity_survives_every_crash_point() {
 }
 
 #[test]
+#[ignore = "long"]
 fn damage_is_always_detected_and_never_served() {
     let options =
         corrupt::Options { files: size("DURAMEN_FILES", 2_500), from: 0, stop_early: false };

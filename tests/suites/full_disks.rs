@@ -11,6 +11,7 @@ fn seeds(default: u64) -> std::ops::Range<u64> {
 }
 
 #[test]
+#[ignore = "long"]
 fn partition_with_two_full_disks_accepts_records_after_retention_is_lowered() {
     for (seed, free_bytes) in seeds(6).zip(FREE.into_iter().cycle()) {
         let case = Case { seed, disks: 2, free_bytes, restart: seed % 6 >= 3 };

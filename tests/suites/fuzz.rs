@@ -17,6 +17,7 @@ fn errors(output: &Output) -> String {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_decoder_survives_arbitrary_input() {
     let (output, figures) = fuzz(&["--inputs", "4000", "--seed", "7"]);
     assert!(output.status.success(), "{}", errors(&output));
@@ -65,6 +66,6 @@ fn missing_coverage_tools_are_reported() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_duramen-fuzz"));
     let output = command.args(["--coverage", "--json"]).env("PATH", "").output();
     let output = output.expect("the fuzzer can be started");
-    assert!(output.status.success(), "{}", errors(&output));
-    assert!(errors(&output).contains("SKIPPED"), "{}", errors(&output));
+    assert!(!output.status.success());
+    assert!(errors(&output).contains("is not installed"), "{}", errors(&output));
 }

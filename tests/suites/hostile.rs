@@ -49,6 +49,7 @@ const RECORDS: u32 = 100;
 const MEMORY_MAX: u64 = 192 << 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn paused_consumers_use_bounded_memory_and_do_not_stop_others() {
     let cluster = Cluster::start(&program(), 1).await.unwrap();
     let client = cluster.client().await.unwrap();
@@ -107,6 +108,7 @@ async fn produce_later(address: String) -> Outcome<bool> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn waiting_requests_use_bounded_memory() {
     let cluster = Cluster::start(&program(), 1).await.unwrap();
     let node = &cluster.nodes[0];
@@ -200,6 +202,7 @@ async fn node_rejects_topics_and_connections_that_need_too_many_files() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn node_serves_more_partitions_than_it_may_open_files() {
     let mut cluster = start_with_few_files(768).await.unwrap();
     let client = cluster.client().await.unwrap();

@@ -297,6 +297,7 @@ async fn node_without_a_replica_knows_the_leader_epoch() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn unreachable_node_is_listed_for_nine_seconds() {
     async fn wait_until_two_are_listed(address: &str) {
         let two = eventually("two nodes are listed", async || {

@@ -32,6 +32,7 @@ fn show_logs() {
 }
 
 #[test]
+#[ignore = "long"]
 fn replica_is_replaced_despite_power_failures() {
     show_logs();
     let cases = std::env::var("DURAMEN_CASES").ok().and_then(|count| count.parse().ok());

@@ -21,6 +21,7 @@ fn simulate_with(seed: u64, arguments: &[&str], variables: &[(&str, &str)]) -> S
 }
 
 #[test]
+#[ignore = "long"]
 fn same_seed_gives_same_trace_in_two_processes() {
     let first = simulate(11, &["--trace"]);
     assert!(first.lines().count() > 2_000, "the trace contains the events");
@@ -28,6 +29,7 @@ fn same_seed_gives_same_trace_in_two_processes() {
 }
 
 #[test]
+#[ignore = "long"]
 fn acknowledged_records_survive_power_failures_of_leaders() {
     let trace = simulate(7, &["--trace", "--faults", "power-leader,power-all"]);
     assert!(trace.lines().any(|line| line.contains("power-leader of")));
@@ -35,6 +37,7 @@ fn acknowledged_records_survive_power_failures_of_leaders() {
 }
 
 #[test]
+#[ignore = "long"]
 fn kafka_consumers_read_and_commit_during_power_failures_of_leaders() {
     let has_committed = |seed: u64| {
         let arguments = ["--trace", "--faults", "power-leader"];
@@ -55,11 +58,13 @@ fn simulate_queue(seed: u64) {
 }
 
 #[test]
+#[ignore = "long"]
 fn queue_keeps_its_rules_under_faults() {
     simulate_queue(1);
 }
 
 #[test]
+#[ignore = "long"]
 fn queue_keeps_its_rules_under_faults_and_wrong_clocks() {
     simulate_queue(3);
 }
@@ -90,6 +95,7 @@ fn group_keeps_its_rules_while_members_topics_and_offsets_change() {
 }
 
 #[test]
+#[ignore = "long"]
 fn transactions_are_atomic_and_compaction_keeps_the_last_values() {
     for seed in [1, 2] {
         let outcome: serde_json::Value =
@@ -101,6 +107,7 @@ fn transactions_are_atomic_and_compaction_keeps_the_last_values() {
 }
 
 #[test]
+#[ignore = "long"]
 fn features_meet_without_a_loss_while_settings_change() {
     for seed in [1, 2] {
         let outcome: serde_json::Value = simulate(seed, &["--mixed", "--json"]).parse().unwrap();
@@ -112,6 +119,7 @@ fn features_meet_without_a_loss_while_settings_change() {
 }
 
 #[test]
+#[ignore = "long"]
 fn amqp_clients_lose_nothing_under_faults() {
     let trace = simulate(1, &["--amqp", "--trace"]);
     assert!(trace.contains("ended: Lost"), "no fault has reached a client");
@@ -119,11 +127,13 @@ fn amqp_clients_lose_nothing_under_faults() {
 
 /// With this seed, a sync fails while an earlier one hangs.
 #[test]
+#[ignore = "long"]
 fn node_stops_after_a_failed_sync_without_waiting_for_its_disk() {
     assert!(simulate(177, &["--amqp", "--trace"]).contains("slow-disk of"));
 }
 
 #[test]
+#[ignore = "long"]
 fn servicebus_sessions_have_one_owner_and_lose_nothing_under_faults() {
     let traces = [1, 2].map(|seed| simulate(seed, &["--servicebus", "--trace"]));
     assert!(traces.concat().contains("ended: Lost"), "no fault has reached a client");

@@ -20,7 +20,7 @@ const USAGE: &str = "\
 usage: cargo xtask COMMAND
 
   quick   format, tidy, and the tests of the packages with uncommitted changes
-  test    all Rust tests, or those whose names contain an argument
+  test    all Rust tests with the long ones, or those whose names contain an argument
   check   all that CI runs: lints, licenses, Rust tests, clients and console; changes no files
   prove   all that CI does not run, for a given time; prints what has passed at which commit
   compat  the clients of other systems, and deploy/

@@ -2,23 +2,49 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::process::Command;
 
-use crate::process::{cargo_command, git_lines, is_installed, succeeds};
+use crate::process::{cargo_command, git_lines, is_installed, succeeds, target_dir};
 use crate::say;
 
 /// The arguments of cargo that run the examples in the documentation.
 pub(crate) const EXAMPLES: &str = "test --locked --workspace --doc --quiet";
 
+/// The commands of `duramen-campaigns` that probe the machine, and the tests that depend on each.
+const NEEDS: [(&str, &[&str]); 2] = [
+    ("has-fuse", &["powercut::cluster::", "powercut::disk::"]),
+    ("has-namespaces", &["chaos::acknowledged_records_survive_packet_loss"]),
+];
+
 /// Runs the tests whose names contain one of the filters. Without a filter, it runs all tests and
 /// the examples in the documentation.
 pub(crate) fn all(root: &Path, filters: &[String]) -> bool {
-    run(root, &["--workspace".into()], filters)
+    with_ignored(root, filters)
         && (!filters.is_empty() || succeeds(cargo_command(root).args(EXAMPLES.split(' '))))
 }
 
 /// Runs all tests but the examples in the documentation.
 pub(crate) fn without_examples(root: &Path) -> bool {
-    run(root, &["--workspace".into()], &[])
+    with_ignored(root, &[])
+}
+
+/// Also runs the tests that `cargo test` ignores, as far as this machine can.
+fn with_ignored(root: &Path, filters: &[String]) -> bool {
+    if !succeeds(cargo_command(root).args(["build", "--locked", "--workspace", "--tests"])) {
+        return false;
+    }
+    let mut tests = runner(root, &["--workspace".into()], filters);
+    tests.arg("--include-ignored");
+    for (probe, names) in NEEDS {
+        let probed =
+            Command::new(target_dir(root).join("debug/duramen-campaigns")).arg(probe).status();
+        // If the probe itself is broken, the tests must run and fail.
+        if probed.is_ok_and(|status| status.code() == Some(1)) {
+            say(&format!("    ignored on this machine: {}", names.join(" ")));
+            tests.args(names.iter().flat_map(|name| ["--skip", name]));
+        }
+    }
+    succeeds(&mut tests)
 }
 
 /// Runs the tests of each package that has uncommitted changes.
@@ -32,7 +58,9 @@ pub(crate) fn changed(root: &Path) -> bool {
     }
     // One build for each package: together, they would build the dependencies with other features.
     let manifests = dirs.into_iter().map(|dir| root.join(dir).join("Cargo.toml"));
-    manifests.filter_map(|manifest| selection(&manifest)).all(|package| run(root, &package, &[]))
+    manifests
+        .filter_map(|manifest| selection(&manifest))
+        .all(|package| succeeds(&mut runner(root, &package, &[])))
 }
 
 /// Returns the arguments that select a package with all the code that a node uses, if it exists.
@@ -53,7 +81,7 @@ fn package_dir(file: &str) -> Option<String> {
     }
 }
 
-fn run(root: &Path, packages: &[String], filters: &[String]) -> bool {
+fn runner(root: &Path, packages: &[String], filters: &[String]) -> Command {
     let mut command = cargo_command(root);
     if is_installed(root, "nextest") {
         // A package may have no tests, but a name that matches none is a mistake.
@@ -63,7 +91,8 @@ fn run(root: &Path, packages: &[String], filters: &[String]) -> bool {
         say("    without it, the tests have no time limit");
         command.args(["test", "--no-fail-fast"]);
     }
-    succeeds(command.args(["--locked", "--tests"]).args(packages).arg("--").args(filters))
+    command.args(["--locked", "--tests"]).args(packages).arg("--").args(filters);
+    command
 }
 
 #[cfg(test)]

@@ -78,12 +78,6 @@ fn main() -> ExitCode {
     }
     match run(&args) {
         Ok((figures, findings)) => finish(&figures, &findings, args.json),
-        Err(error @ FuzzError::NoCoverage { .. }) => {
-            progress(&error);
-            let mut figures = Figures::default();
-            figures.set("coverage", "skipped");
-            finish(&figures, &[], args.json)
-        }
         Err(error) => {
             progress(format_args!("{error}: {:?}", std::error::Error::source(&error)));
             ExitCode::FAILURE

@@ -44,7 +44,7 @@ pub enum FuzzError {
     #[error("could not read the tally of a worker")]
     Tally(#[source] serde_json::Error),
     /// A tool for coverage-guided fuzzing is not installed.
-    #[error("SKIPPED: coverage-guided fuzzing needs {what}, which is not installed")]
+    #[error("coverage-guided fuzzing needs {what}, which is not installed")]
     NoCoverage {
         /// The missing tool.
         what: &'static str,

@@ -27,6 +27,7 @@ async fn wait(cluster: &Cluster, command: &str, field: &str, values: Value) -> O
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn new_node_fills_by_itself_and_stays_out_after_its_removal() {
     let (mut cluster, client) = cluster_with(NewTopic::new(TOPIC).partitions(4)).await.unwrap();
     let options = LoadOptions { records: 100, ..LoadOptions::default() };

@@ -96,6 +96,7 @@ pub(crate) async fn wait_equal(cluster: &Cluster, records: usize) -> Outcome {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn lagging_and_replaced_replicas_end_with_the_same_records() {
     let (mut cluster, client) = cluster_with(compacted(TOPIC)).await.unwrap();
     let mut all = Records::new();

@@ -84,6 +84,7 @@ async fn check_last(client: &Client, last: &[Option<u64>], end: u64) -> Outcome<
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn filled_partition_is_compacted_while_a_producer_writes() {
     let megabytes = size("DURAMEN_COMPACTION_MB", 8);
     let records = megabytes * 1_000_000 / VALUE_BYTES as u64;

@@ -2,53 +2,35 @@
 //! dev`.
 
 use std::collections::BTreeMap;
-use std::net::TcpListener;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use duramen_tests::processes::{Cluster, Node, NodeAddresses, Outcome, Tool, eventually, get, say};
+use duramen_tests::processes::{
+    Cluster, Node, NodeAddresses, Outcome, Tool, eventually, free_addresses, get,
+};
 use rustix::process::Signal;
 
 use super::dev::{Dev, kill, pid, wait_gone};
 use crate::program;
 
-fn configuration(node: u64) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../deploy/duramen-{node}.toml"))
-}
-
-/// Returns the addresses of a node with the example configuration.
-fn addresses(node: u64) -> Outcome<NodeAddresses> {
-    let text = std::fs::read_to_string(configuration(node))?;
-    let table: toml::Table = text.parse()?;
-    let client = table.get("listen").and_then(toml::Value::as_str).ok_or("no listen")?;
-    let (host, port) = client.rsplit_once(':').ok_or("no port")?;
-    let port: u16 = port.parse()?;
-    let given = |key: &str, step: u16| {
-        let given = table.get(key).and_then(toml::Value::as_str);
-        given.map_or_else(|| format!("{host}:{}", port + step), str::to_owned)
-    };
-    let (http, peer) = (given("http_listen", 1), given("peer_listen", 2));
-    Ok(NodeAddresses { client: client.to_owned(), http, peer })
-}
-
-fn is_taken(addresses: &NodeAddresses) -> bool {
-    let all = [&addresses.client, &addresses.http, &addresses.peer];
-    all.into_iter().any(|address| TcpListener::bind(address.as_str()).is_err())
+/// Returns the example configuration of a node with other ports, because `dev` may hold its own.
+fn configuration(node: u64, all: &[NodeAddresses]) -> Outcome<String> {
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../deploy/duramen-{node}.toml"));
+    let mut text = std::fs::read_to_string(file)?;
+    for (port, free) in [7650, 7660, 7670].into_iter().zip(all) {
+        text = text.replace(&format!("127.0.0.1:{port}"), &free.client);
+    }
+    Ok(text)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn example_configuration_and_sdk_examples_work() {
     let dir = tempfile::tempdir().unwrap();
     let mut nodes = Vec::new();
-    for id in 1..=3 {
-        let addresses = addresses(id).unwrap();
-        if is_taken(&addresses) {
-            say(format_args!(
-                "SKIPPED: a port of deploy/duramen-{id}.toml is taken: {addresses:?}"
-            ));
-            return;
-        }
+    let all = free_addresses(3).unwrap();
+    for (id, addresses) in (1..).zip(all.clone()) {
         let data = dir.path().join(id.to_string()).display().to_string();
-        let file = configuration(id).display().to_string();
+        let file = format!("{data}.toml");
+        std::fs::write(&file, configuration(id, &all).unwrap()).unwrap();
         let arguments = ["--config".to_owned(), file, "--dir".to_owned(), data];
         let identity = (id, addresses);
         nodes.push(Node::with_arguments(&program(), dir.path(), identity, arguments.to_vec()));

@@ -169,6 +169,7 @@ fn follow(client: &Client) -> JoinSet<Outcome> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn correct_client_survives_every_kind_of_fault() {
     let mut cluster = Faulty::start(3, EVERYTHING).await.unwrap();
     let client = cluster.client(2).await.unwrap();

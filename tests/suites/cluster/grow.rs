@@ -81,6 +81,7 @@ async fn lose(cluster: &mut Cluster, id: u64) -> Outcome {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn grown_cluster_survives_the_loss_of_its_first_node() {
     let addresses = free_addresses(4).unwrap();
     let dir = tempfile::tempdir().unwrap();
@@ -144,6 +145,7 @@ async fn grown_cluster_survives_the_loss_of_its_first_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn two_of_three_machines_are_replaced_one_after_the_other() {
     let (mut cluster, client) = cluster_with(NewTopic::new(TOPIC)).await.unwrap();
     let options = LoadOptions { records: 100, ..LoadOptions::default() };

@@ -53,6 +53,7 @@ async fn check(client: &Client, topic: &str, sizes: &[usize]) -> Outcome {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn largest_batches_survive_restarts_and_a_replaced_replica() {
     let topic = "t".repeat(NAME_BYTES_MAX);
     let config = NewTopic::new(&topic).config("max.message.bytes", "64MiB");

@@ -6,6 +6,7 @@ use duramen_tests::processes::{say, size};
 use crate::program;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn growing_cluster_loses_no_records_and_no_groups() {
     let rounds = size("DURAMEN_LIFE_ROUNDS", 4);
     let options = LifeOptions { program: program(), rounds, seed: size("DURAMEN_SEED", 1) };

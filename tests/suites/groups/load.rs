@@ -8,6 +8,7 @@ use duramen_tests::processes::{say, size};
 use crate::program;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn every_record_is_processed_while_members_and_coordinators_change() {
     let options = ChurnOptions {
         records: size("DURAMEN_RECORDS", 20_000),
@@ -23,6 +24,7 @@ async fn every_record_is_processed_while_members_and_coordinators_change() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn only_the_necessary_partitions_move() {
     let session = Duration::from_secs(2);
     let options = MoveOptions { partitions: 12, members: 3, seconds: 1, session, gap_max: None };
@@ -32,6 +34,7 @@ async fn only_the_necessary_partitions_move() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn paused_process_cannot_commit_or_receive_records() {
     zombie(&program()).await.unwrap();
 }

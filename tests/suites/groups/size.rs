@@ -165,6 +165,7 @@ async fn replace_replicas(cluster: &mut Cluster, group: &str) -> Outcome {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn offsets_of_a_large_shard_survive_restarts_and_a_replaced_replica() {
     let mut cluster = Cluster::start(&program(), 3).await.unwrap();
     let groups = groups_of_one_shard(&cluster).await.unwrap();
@@ -220,6 +221,7 @@ async fn check_wide(cluster: &Cluster, members: usize, groups: &[String]) -> Out
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn members_with_the_longest_subscriptions_do_not_stop_their_shard() {
     let (mut cluster, _client) = cluster_with(TOPIC, 1).await.unwrap();
     let groups = groups_of_one_shard(&cluster).await.unwrap();
@@ -262,6 +264,7 @@ async fn commit_all(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn group_with_all_its_offsets_is_described_completely() {
     let mut cluster = Cluster::start(&program(), 3).await.unwrap();
     let groups = groups_of_one_shard(&cluster).await.unwrap();

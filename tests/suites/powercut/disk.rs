@@ -11,8 +11,6 @@ use duramen_env::{CrashMode, Disk, OpenMode, RealDisk};
 use duramen_tests::faultfs::{FaultFs, FaultFsOptions};
 use tempfile::TempDir;
 
-use super::can_mount;
-
 /// A disk with its mount point.
 struct Mounted {
     fs: FaultFs,
@@ -57,10 +55,8 @@ fn is_eio(error: &io::Error) -> bool {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn only_synced_data_survives_a_power_failure() {
-    if !can_mount("only_synced_data_survives_a_power_failure") {
-        return;
-    }
     let mut disk = Mounted::new(FaultFsOptions::default());
     let file = disk.durable("f", b"heartwood");
     file.write_all_at(b" and sap", 9).unwrap();
@@ -80,10 +76,8 @@ fn only_synced_data_survives_a_power_failure() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn power_failure_can_keep_all_data() {
-    if !can_mount("power_failure_can_keep_all_data") {
-        return;
-    }
     let mut disk = Mounted::new(FaultFsOptions::default());
     fs::create_dir(disk.path("d")).unwrap();
     fs::write(disk.path("d/f"), b"lucky").unwrap();
@@ -93,10 +87,8 @@ fn power_failure_can_keep_all_data() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn random_power_failures_tear_and_reorder_writes() {
-    if !can_mount("random_power_failures_tear_and_reorder_writes") {
-        return;
-    }
     let mut reordered = 0;
     for seed in 0..8 {
         let options = FaultFsOptions { seed, ..FaultFsOptions::default() };
@@ -117,10 +109,8 @@ fn random_power_failures_tear_and_reorder_writes() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn rename_is_durable_after_syncing_its_directory() {
-    if !can_mount("rename_is_durable_after_syncing_its_directory") {
-        return;
-    }
     let mut disk = Mounted::new(FaultFsOptions::default());
     disk.durable("vote", b"old");
     disk.durable("vote.tmp", b"new");
@@ -137,10 +127,8 @@ fn rename_is_durable_after_syncing_its_directory() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn renaming_a_directory_moves_its_content() {
-    if !can_mount("renaming_a_directory_moves_its_content") {
-        return;
-    }
     let disk = Mounted::new(FaultFsOptions::default());
     RealDisk.create_dir_all(&disk.path("a/b")).unwrap();
     let file = RealDisk.open(&disk.path("a/b/f"), OpenMode::CreateNew).unwrap();
@@ -165,10 +153,8 @@ fn renaming_a_directory_moves_its_content() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn large_directory_can_be_listed_and_removed() {
-    if !can_mount("large_directory_can_be_listed_and_removed") {
-        return;
-    }
     let disk = Mounted::new(FaultFsOptions::default());
     fs::create_dir(disk.path("d")).unwrap();
     for number in 0..500 {
@@ -182,10 +168,8 @@ fn large_directory_can_be_listed_and_removed() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn lying_disk_loses_synced_data() {
-    if !can_mount("lying_disk_loses_synced_data") {
-        return;
-    }
     let mut disk = Mounted::new(FaultFsOptions::default());
     let file = disk.durable("f", b"1");
     disk.fs.set_lying(true);
@@ -201,10 +185,8 @@ fn lying_disk_loses_synced_data() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn failed_sync_is_followed_by_lying_ones() {
-    if !can_mount("failed_sync_is_followed_by_lying_ones") {
-        return;
-    }
     let mut disk = Mounted::new(FaultFsOptions::default());
     let file = disk.durable("f", b"1");
     disk.fs.fail_sync(1);
@@ -220,10 +202,8 @@ fn failed_sync_is_followed_by_lying_ones() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn mapping_remains_readable_after_the_file_is_removed() {
-    if !can_mount("mapping_remains_readable_after_the_file_is_removed") {
-        return;
-    }
     let mut disk = Mounted::new(FaultFsOptions::default());
     let path = disk.path("segment");
     let file = RealDisk.open(&path, OpenMode::CreateNew).unwrap();
@@ -246,10 +226,8 @@ fn mapping_remains_readable_after_the_file_is_removed() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn full_disk_rejects_writes_until_there_is_space() {
-    if !can_mount("full_disk_rejects_writes_until_there_is_space") {
-        return;
-    }
     let disk = Mounted::new(FaultFsOptions { capacity_bytes: 64 << 10, seed: 0 });
     let path = disk.path("f");
     let file = RealDisk.open(&path, OpenMode::CreateNew).unwrap();
@@ -265,10 +243,8 @@ fn full_disk_rejects_writes_until_there_is_space() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn all_calls_fail_while_the_power_is_off() {
-    if !can_mount("all_calls_fail_while_the_power_is_off") {
-        return;
-    }
     let mut disk = Mounted::new(FaultFsOptions::default());
     disk.durable("f", b"1");
     disk.fs.cut_power(CrashMode::KeepAll);
@@ -281,10 +257,8 @@ fn all_calls_fail_while_the_power_is_off() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn stalled_sync_ends_when_the_power_fails() {
-    if !can_mount("stalled_sync_ends_when_the_power_fails") {
-        return;
-    }
     let disk = Mounted::new(FaultFsOptions::default());
     let file = disk.durable("f", b"1");
     disk.fs.stall_syncs(Duration::from_millis(100));
@@ -310,10 +284,8 @@ fn now() -> Instant {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn lock_is_exclusive_until_it_is_dropped() {
-    if !can_mount("lock_is_exclusive_until_it_is_dropped") {
-        return;
-    }
     let mut disk = Mounted::new(FaultFsOptions::default());
     let first = RealDisk.lock(&disk.path("lock")).unwrap();
     assert_eq!(RealDisk.lock(&disk.path("lock")).unwrap_err().kind(), ErrorKind::WouldBlock);
@@ -325,10 +297,8 @@ fn lock_is_exclusive_until_it_is_dropped() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn dropped_disk_is_unmounted_even_if_in_use_or_after_a_panic() {
-    if !can_mount("dropped_disk_is_unmounted_even_if_in_use_or_after_a_panic") {
-        return;
-    }
     let is_mounted = |path: &Path| {
         let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
         mounts.contains(path.to_str().unwrap())

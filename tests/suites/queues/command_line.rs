@@ -273,6 +273,7 @@ async fn queue_benchmark_settles_messages_and_removes_its_queue() -> Outcome {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn worker_ends_its_commands_on_hangup_and_does_not_take_an_outage_for_an_empty_queue()
 -> Outcome {
     let mut shell = Shell::start().await?;

@@ -20,6 +20,9 @@ const UNSAFE_DIRS: [&str; 2] = ["crates/duramen-env/", "tests/src/bin/duramen-si
 // Split into two parts, so that this file does not break its own rules.
 const LATER: [&str; 2] = [concat!("TO", "DO"), concat!("FIX", "ME")];
 const ATTRIBUTES: [&str; 2] = [concat!("#[", "ignore"), concat!("#[should_", "panic")];
+/// The only reasons to leave a test out of `cargo test`. `cargo xtask test` runs it.
+const IGNORED: [&str; 3] =
+    [r#"ignore = "long"]"#, r#"ignore = "needs FUSE"]"#, r#"ignore = "needs network namespaces"]"#];
 const UNSAFE: [&str; 5] = [
     concat!("unsafe", " {"),
     concat!("unsafe", " fn"),
@@ -55,6 +58,9 @@ pub(super) fn check_rust(file: &File) -> Vec<Finding> {
         let mut broken = |rule: String| findings.push(Finding::new(&file.path, number, rule));
         for word in LATER.iter().filter(|word| line.contains(**word)) {
             broken(format!("{word}: do it now or open an issue"));
+        }
+        if IGNORED.iter().any(|reason| line.ends_with(reason)) {
+            continue;
         }
         for attribute in ATTRIBUTES.iter().filter(|attribute| line.contains(**attribute)) {
             broken(format!(
@@ -161,6 +167,8 @@ mod tests {
         for attribute in ATTRIBUTES {
             assert_eq!(one(&format!("{attribute}]")), 1);
         }
+        assert_eq!(one(&format!(r#"{} = "long"]"#, ATTRIBUTES[0])), 0);
+        assert_eq!(one(&format!(r#"{} = "fails"]"#, ATTRIBUTES[0])), 1);
         assert_eq!(one("let a = 1; // why"), 0);
     }
 

@@ -179,6 +179,7 @@ fn comparisons_of_a_filter_count_as_the_work_of_a_round() {
 }
 
 #[test]
+#[ignore = "long"]
 fn message_with_unlimited_deliveries_never_dies() {
     let mut queue = Harness::new("retry=none; max.deliveries=unlimited", &["a"]);
     for _ in 0..=u16::MAX {

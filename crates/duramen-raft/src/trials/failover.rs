@@ -112,6 +112,7 @@ fn elections_are_limited_and_a_partition_in_use_comes_first() {
 }
 
 #[test]
+#[ignore = "long"]
 fn partition_that_a_client_asks_for_passes_the_idle_ones() {
     let count = u32::try_from(6 * limits::ELECTIONS_RUNNING_MAX).unwrap();
     let (mut cluster, groups) = many(89, count, |_| 3);

@@ -225,6 +225,7 @@ fn check_large(cluster: &mut Cluster, nodes: &[u64], fills: &[u8], bytes: usize)
 }
 
 #[test]
+#[ignore = "long"]
 fn state_larger_than_a_message_survives_restarts_and_reaches_a_new_replica() {
     const BYTES: usize = 11 << 20;
     let fills = *b"abcdefg";

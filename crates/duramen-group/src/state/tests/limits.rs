@@ -276,6 +276,7 @@ fn restored_size(mut log: Log, copies: usize) -> Size {
 }
 
 #[test]
+#[ignore = "long"]
 fn shards_at_their_limits_survive_a_snapshot() {
     let mut members = Log::default();
     (0..100).for_each(|number| members.join(&number.to_string()));
