@@ -1,5 +1,5 @@
 //! Measures what an entry costs in openraft alone:
-//! `cargo run --release -p duramen-raft --example openraft_alone`.
+//! `cargo bench -p duramen-raft --bench openraft_alone`.
 //!
 //! Groups of three replicas run on one thread, without disk, network or payload. Followers learn a
 //! commit only with the next entry. No change to Duramen can make an entry cheaper than this.
