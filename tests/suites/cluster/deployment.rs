@@ -26,7 +26,8 @@ fn configuration(node: u64, all: &[NodeAddresses]) -> Outcome<String> {
 async fn example_configuration_and_sdk_examples_work() {
     let dir = tempfile::tempdir().unwrap();
     let mut nodes = Vec::new();
-    let all = free_addresses(3).unwrap();
+    // Kafka's default port is the first one of the next node, so leave that node out.
+    let all: Vec<_> = free_addresses(6).unwrap().into_iter().step_by(2).collect();
     for (id, addresses) in (1..).zip(all.clone()) {
         let data = dir.path().join(id.to_string()).display().to_string();
         let file = format!("{data}.toml");
