@@ -15,14 +15,16 @@ from conftest import Cluster
 KILLS = int(os.environ.get("KILLS", "5"))
 PARTITIONS = 3
 
-# The kills end, because a client that backs off may never meet a leader that lives for a second.
-PLAN = f"""
+# librdkafka doubles its pause between connections to a node up to 10 s, even if they succeed. It would
+# then rarely meet a leader that lives for a second.
+RECONNECT = {"reconnect.backoff.max.ms": 200}
+
+PLAN = """
 [[fault]]
 kind = "kill"
 target = "leader of elms/0"
 start = "1s"
 every = "2s"
-times = {4 * KILLS}
 
 [[fault]]
 kind = "lost_ack"
@@ -40,7 +42,7 @@ def kills(cluster):
 def produce(cluster):
     """Numbers the records of each partition during the kills. Every record must be stored."""
     settings = {"bootstrap.servers": cluster.kafka, "enable.idempotence": True, "linger.ms": 5}
-    producer = ck.Producer({**settings, "message.timeout.ms": 120_000})
+    producer = ck.Producer({**settings, **RECONNECT, "message.timeout.ms": 120_000})
     failures, counts = [], [0] * PARTITIONS
 
     def delivered(error, _):
@@ -63,7 +65,7 @@ def produce(cluster):
 def consume(cluster, seen, stop):
     """Reads as a member of a group. Records can come twice after a rebalance, but never with a gap."""
     settings = {"bootstrap.servers": cluster.kafka, "auto.offset.reset": "earliest"}
-    consumer = ck.Consumer({**settings, "group.id": "elms", "auto.commit.interval.ms": 500})
+    consumer = ck.Consumer({**settings, **RECONNECT, "group.id": "elms", "auto.commit.interval.ms": 500})
     last = {}
     consumer.subscribe(["elms"], on_assign=lambda *_: last.clear())
     while not stop.is_set():
