@@ -18,8 +18,9 @@ from conftest import Cluster
 KILLS = int(os.environ.get("KILLS", "3"))
 PARTITIONS = 3
 
-# The kills must end. Each new coordinator waits a whole session (6 s) for a member that is gone, so a group
-# cannot rebalance while its coordinator is killed every 5 s. Some kills find no leader, hence the spare ones.
+# The kills must end. A consumer whose session times out, or whose request to leave is lost, leaves its old
+# member id in the group. As in Kafka, each new coordinator gives that member a whole session, which is longer
+# than the time between kills. Some kills find no leader, hence the spare ones.
 PLAN = f"""
 [[fault]]
 kind = "kill"
@@ -153,7 +154,8 @@ def send_offsets(producer, offsets, group):
 def copy(cluster, protocol, source):
     """Copies `in` to `out` like a process that ends at its first error, and aborts every fifth transaction."""
     producer = transactional(cluster, "copier")
-    session = {"session.timeout.ms": 6_000} if protocol == "classic" else {}
+    # With the default interval of 3 s, one failed heartbeat would end the session.
+    session = {"session.timeout.ms": 6_000, "heartbeat.interval.ms": 500} if protocol == "classic" else {}
     consumer = consumer_of(cluster, "copiers", **{"group.protocol": protocol, **session})
     consumer.subscribe(["in"])
     try:
