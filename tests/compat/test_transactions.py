@@ -4,6 +4,7 @@ KILLS is the number of killed leaders in the last test; each takes about five se
 """
 
 import os
+import signal
 import subprocess
 import threading
 import time
@@ -14,6 +15,7 @@ import confluent_kafka as ck
 import pytest
 from confluent_kafka import admin as ck_admin
 from conftest import Cluster
+from differential.wire import Node
 
 KILLS = int(os.environ.get("KILLS", "3"))
 PARTITIONS = 3
@@ -135,8 +137,35 @@ def test_transaction_is_aborted_after_its_timeout(cluster, name):
         retry(slow.commit_transaction)
 
 
+def test_search_for_a_coordinator_waits_for_its_election():
+    """After three errors within 0.3 s, librdkafka would hang in send_offsets_to_transaction."""
+    cluster = Cluster(3)
+    node, deadline = Node(cluster.nodes[1]["kafka"]), time.monotonic() + 60
+
+    def coordinators():
+        assert time.monotonic() < deadline
+        found = node.call("FindCoordinator", 4, key_type=0, coordinator_keys=[str(it) for it in range(64)])
+        return {it["node_id"] for it in found["coordinators"]}
+
+    try:
+        while coordinators() != {1, 2, 3}:
+            # A connection that has waited in vain would not wait again.
+            node.close()
+        os.kill(cluster.nodes[3]["pid"], signal.SIGSTOP)
+        while not (found := coordinators()) <= {1, 2}:
+            assert -1 not in found
+    finally:
+        os.kill(cluster.nodes[3]["pid"], signal.SIGCONT)
+        node.close()
+        cluster.stop()
+
+
 def send_offsets(producer, offsets, group):
-    """librdkafka can hang here beyond its timeout while nodes are killed. That ends the process like an error."""
+    """Treats a hang like an error. librdkafka ignores the timeout while it looks for the group's coordinator.
+
+    It also waits for a cached coordinator whose state it has destroyed. It destroys that of all nodes when each
+    of its connections has failed, which these kills can cause.
+    """
     done = Future()
 
     def send():

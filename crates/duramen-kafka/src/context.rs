@@ -7,6 +7,7 @@ use duramen_broker::{Broker, BrokerError, CallFaults, SelfMetered};
 use duramen_env::{Env, Listener};
 use duramen_net::{Account, Remote, Side};
 
+use crate::election_wait::ElectionWait;
 use crate::fetch_session::SessionSlot;
 use crate::share::ShareState;
 
@@ -30,6 +31,7 @@ pub(crate) struct Context {
     pub(crate) broker: Arc<Broker>,
     pub(crate) options: KafkaOptions,
     pub(crate) share: Arc<ShareState>,
+    pub(crate) election_wait: Arc<ElectionWait>,
     pub(crate) fetch_session: Arc<SessionSlot>,
     /// Identifies the connection on this node.
     pub(crate) connection: u64,
@@ -124,6 +126,7 @@ impl Context {
             broker,
             options: KafkaOptions::default(),
             share: Arc::default(),
+            election_wait: Arc::default(),
             fetch_session: Arc::new(SessionSlot::new(Arc::new(tokio::sync::Semaphore::new(0)), 0)),
             connection: 0,
             side: Side::Internal,

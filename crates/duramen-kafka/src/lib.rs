@@ -22,6 +22,7 @@ mod calls;
 mod connection;
 mod consumer;
 mod context;
+mod election_wait;
 mod error;
 mod faults;
 mod fetch_session;

@@ -42,6 +42,7 @@ pub fn serve<'a>(
                 broker: Arc::clone(&broker),
                 options: options.clone(),
                 share: Arc::clone(&share),
+                election_wait: Arc::default(),
                 fetch_session: Arc::new(SessionSlot::new(Arc::clone(&session_room), number)),
                 connection: number,
                 side,

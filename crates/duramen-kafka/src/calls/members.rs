@@ -15,6 +15,7 @@ use duramen_group::{
 use duramen_metadata::PlanError;
 use duramen_transaction::TransactionalId;
 use tokio::task::coop::consume_budget;
+use tokio::time::{Instant, sleep};
 
 use super::node_id;
 use crate::address::{address_of, split_address};
@@ -41,9 +42,10 @@ pub(super) async fn find_coordinator(
     let is_batched = header.version >= 4;
     let keys = if is_batched { request.coordinator_keys } else { vec![request.key] };
     let mut coordinators = Vec::with_capacity(keys.len());
+    let asked = Instant::now();
     for key in keys {
         consume_budget().await;
-        coordinators.push(coordinator(context, key, request.key_type).await);
+        coordinators.push(coordinator(context, key, request.key_type, asked).await);
     }
     if is_batched {
         return FindCoordinatorResponse { coordinators, ..Default::default() };
@@ -53,7 +55,7 @@ pub(super) async fn find_coordinator(
     FindCoordinatorResponse { error_code, error_message, node_id, host, port, ..Default::default() }
 }
 
-async fn coordinator(context: &Context, key: String, kind: i8) -> Coordinator {
+async fn coordinator(context: &Context, key: String, kind: i8, asked: Instant) -> Coordinator {
     let refused = |key, error_code, reason: String| Coordinator {
         key,
         node_id: -1,
@@ -63,18 +65,26 @@ async fn coordinator(context: &Context, key: String, kind: i8) -> Coordinator {
         error_message: Some(reason),
     };
     let (broker, session) = (&context.broker, context.session());
-    let found = match (kind, GroupName::new(&key), TransactionalId::new(&key)) {
-        (OF_GROUP, Some(group), _) => broker.groups().find_coordinator(&session, &group).await,
-        (OF_GROUP, None, _) => {
-            return refused(key, code::INVALID_GROUP_ID, "the group's name is invalid".into());
+    let found = loop {
+        let found = match (kind, GroupName::new(&key), TransactionalId::new(&key)) {
+            (OF_GROUP, Some(group), _) => broker.groups().find_coordinator(&session, &group).await,
+            (OF_GROUP, None, _) => {
+                return refused(key, code::INVALID_GROUP_ID, "the group's name is invalid".into());
+            }
+            (OF_TRANSACTION, _, Some(id)) => {
+                broker.transactions().find_transaction_coordinator(&session, &id).await
+            }
+            (OF_TRANSACTION, _, None) => {
+                let reason = "the transactional id is invalid".into();
+                return refused(key, code::INVALID_REQUEST, reason);
+            }
+            _ => return refused(key, code::INVALID_REQUEST, "this kind has no coordinator".into()),
+        };
+        let is_electing = matches!(found, Err(BrokerError::NoLeader));
+        if !is_electing || !context.election_wait.continues(asked, Instant::now()) {
+            break found;
         }
-        (OF_TRANSACTION, _, Some(id)) => {
-            broker.transactions().find_transaction_coordinator(&session, &id).await
-        }
-        (OF_TRANSACTION, _, None) => {
-            return refused(key, code::INVALID_REQUEST, "the transactional id is invalid".into());
-        }
-        _ => return refused(key, code::INVALID_REQUEST, "this kind has no coordinator".into()),
+        sleep(limits::ELECTION_RETRY).await;
     };
     match found {
         // librdkafka retries after other codes until its call times out.
