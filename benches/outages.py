@@ -43,7 +43,7 @@ def main():
     restart.add_argument("--gigabytes", type=int, default=2)
     args = parser.parse_args()
     if not args.duramen.is_file():
-        sys.exit(f"{args.duramen} does not exist: run cargo build --release")
+        sys.exit(f"{args.duramen} does not exist: run cargo build --release -p duramen")
     run = {"failover": measure_failover, "restart": measure_restart}[args.what]
     result = run(args)
     print(json.dumps(result) if args.json else "\n".join(f"{key} {value}" for key, value in result.items()))

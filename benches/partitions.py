@@ -171,7 +171,7 @@ def main() -> None:
     parser.add_argument("--busy", action="store_true", help="keep all cores busy during the failover")
     args = parser.parse_args()
     if not args.duramen.is_file():
-        sys.exit(f"error: {args.duramen} does not exist: run cargo build --release")
+        sys.exit(f"error: {args.duramen} does not exist: run cargo build --release -p duramen")
     used = LOADED + (FILLED if args.fill else 0)
     if not used < args.partitions <= 100_000:
         sys.exit(f"error: --partitions must be above {used}, and at most 100000")

@@ -373,7 +373,7 @@ def versions(chosen, args):
     for kind in {SYSTEMS[name].kind for name in chosen}:
         if kind.startswith("duramen"):
             if not args.duramen.is_file():
-                raise RuntimeError(f"{args.duramen} does not exist: run cargo build --release")
+                raise RuntimeError(f"{args.duramen} does not exist: run cargo build --release -p duramen")
             found[kind] = output_of(args.duramen, "--version")
             continue
         peer = {"kafka": install.kafka_dir(args.cache), "nats": install.nats_program(args.cache),
