@@ -5,7 +5,7 @@ use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
-use crate::process::{cargo, cargo_command, is_installed, output, succeeds, tool_command};
+use crate::process::{cargo, cargo_command, is_installed, output, succeeds};
 use crate::{compat, go, grpc, python, say, testing, tidy};
 
 /// One step, with its name.
@@ -14,7 +14,7 @@ pub(crate) struct Step(&'static str, Work);
 enum Work {
     /// Runs `cargo` with these arguments, which are separated by spaces.
     Cargo(&'static str),
-    /// The same with a low priority. The output is printed only after a failure.
+    /// The same, but the output is printed only after a failure.
     Background(&'static str),
     /// Calls a function that returns whether the step has passed.
     Call(fn(&Path) -> bool),
@@ -30,13 +30,11 @@ const RULES: Step = Step("tidy", Work::Call(tidy::passes));
 pub(crate) const CHECK: [Step; 4] = [
     Step("format", Work::Cargo("fmt --all --check")),
     RULES,
-    Step("build and downloads", Work::Together(&[&[BUILD], &DOWNLOADS])),
-    // Tests often wait for timeouts and disks, and the others use that time.
-    Step("tests and lints", Work::Together(&[&[RUST_TESTS], &[CLIENT_TESTS], &LINTS, &SIDE_LINTS])),
+    Step("build and lints", Work::Together(&[&BUILD, &DOWNLOADS, &SIDE_LINTS])),
+    // These start clusters with deadlines, so no compiler runs beside them.
+    Step("all tests", Work::Together(&[&[RUST_TESTS], &[CLIENT_TESTS]])),
 ];
 
-/// `--lib` adds the extension module of the Python SDK, with the same features as the tests.
-const BUILD: Step = Step("build", Work::Cargo("build --locked --workspace --tests --lib"));
 const RUST_TESTS: Step = Step("tests", Work::Call(testing::without_examples));
 const CLIENT_TESTS: Step = Step("clients and console", Work::Call(compat::in_check));
 
@@ -48,9 +46,9 @@ const DOWNLOADS: [Step; 5] = [
     Step("Python clients", Work::Call(compat::install_for_check)),
 ];
 
-/// The examples come first, so that the tests usually start before clippy locks the build
-/// directory. Otherwise, they wait for it.
-const LINTS: [Step; 3] = [
+const BUILD: [Step; 4] = [
+    // `--lib` adds the extension module of the Python SDK, with the same features as the tests.
+    Step("build", Work::Cargo("build --locked --workspace --tests --lib")),
     Step("examples in the documentation", Work::Background(testing::EXAMPLES)),
     Step("clippy", Work::Background("clippy --locked --workspace --all-targets -- -Dwarnings")),
     Step("documentation", Work::Call(document)),
@@ -142,8 +140,8 @@ fn document(root: &Path) -> bool {
 }
 
 fn in_background(root: &Path, arguments: &str) -> Command {
-    let mut command = tool_command(root, "nice");
-    command.args(["-n", "6"]).arg(cargo()).args(arguments.split(' '));
+    let mut command = cargo_command(root);
+    command.args(arguments.split(' '));
     // Read by `cargo doc` and by the examples in the documentation.
     command.env("RUSTDOCFLAGS", "-D warnings");
     command
