@@ -76,6 +76,9 @@ fn run(root: &Path) -> Result<Vec<Finding>, Box<dyn Error>> {
     let mut findings = packages::check(&serde_json::from_str(&metadata)?);
     let sdk = cargo_output(root, "tree --locked -p duramen-client --edges no-dev --prefix none")?;
     findings.extend(packages::check_sdk(&sdk));
+    let features = "tree --locked --workspace --prefix none --format {p}[{f}]";
+    let of_run = cargo_output(root, &format!("{features} --edges no-dev"))?;
+    findings.extend(packages::check_features(&of_run, &cargo_output(root, features)?));
     findings.extend(limits::check(&files));
     findings.extend(circles::check(&files));
     for file in &files {

@@ -115,6 +115,14 @@ pub(super) fn check_examples(manifest: &File, files: &[File]) -> Option<Finding>
     Some(Finding::new(&found.path, 0, "has an example, but its package has doctest = false"))
 }
 
+/// Checks that `cargo test` reuses what `cargo run` has built, given their crates with features.
+pub(super) fn check_features(of_run: &str, of_test: &str) -> Vec<Finding> {
+    let crates = of_run.lines().filter(|line| !line.ends_with("(*)"));
+    let rule =
+        "a dev-dependency adds features, so it is built twice; also add them in tests/Cargo.toml";
+    crates.filter(|line| !of_test.contains(line)).map(|line| Finding::new(line, 0, rule)).collect()
+}
+
 /// Checks that releases have overflow checks. Without them, wrapped numbers would be used as data.
 pub(super) fn check_profile(file: &File) -> Option<Finding> {
     let line = |line: &str| line.replace([' ', '\r'], "");
@@ -145,6 +153,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn feature_that_only_tests_enable_is_reported() {
+        let of_run = "a v1[std]\na v1[std] (*)\n";
+        assert_eq!(check_features(of_run, "a v1[std]\nb v1[]\n").len(), 0);
+        assert_eq!(check_features(of_run, "a v1[std,test]\n").len(), 1);
+    }
 
     /// Returns the findings for packages with these dependencies.
     fn broken(packages: &[(&str, &[&str])]) -> Vec<String> {
