@@ -1,5 +1,6 @@
 """What clients see of a node that has stepped aside. The campaign in sick/ measures the times."""
 
+import contextlib
 import os
 import signal
 import socket
@@ -24,9 +25,9 @@ def call_sqs(port, action, **fields):
     return requests.post(f"http://{HOST}:{port}", json=fields, headers=headers, timeout=PATIENCE)
 
 
-def all_topics_at(servers, node):
+def all_topics_at(servers, node, timeout=PATIENCE):
     """Returns the response to Kafka's oldest Metadata request, or nothing if the node closes the connection."""
-    with socket.create_connection((HOST, servers.port(node, KAFKA)), PATIENCE) as connection, connection.makefile("rb") as answer:
+    with socket.create_connection((HOST, servers.port(node, KAFKA)), timeout) as connection, connection.makefile("rb") as answer:
         connection.sendall(struct.pack(">ihhihi", 14, 3, 0, 1, 0, 0))
         return answer.read(int.from_bytes(answer.read(4), "big"))
 
@@ -129,3 +130,17 @@ def test_lists_name_the_leaders_of_partitions_on_other_nodes(tmp_path):
         servers.run("topic create single --partitions 3 --replicas 1", login="")
         wait_for(lambda: {it["leader"] for it in servers.json("topic list", login="")[0]["partitions"]} == {1, 2, 3})
         assert [it["leaders"] for it in servers.json("cluster describe", login="")["nodes"]] == [1, 1, 1]
+
+
+def test_frozen_node_does_not_delay_the_list_of_topics(tmp_path):
+    with Servers(tmp_path, 3) as servers:
+        servers.start(servers.ids, "off")
+        servers.run("topic create single --partitions 3 --replicas 1", login="")
+        servers.processes[3].send_signal(signal.SIGSTOP)
+
+        def is_answered():
+            # Asking the frozen node would take 2 s each time.
+            with contextlib.suppress(TimeoutError):
+                return b"single" in all_topics_at(servers, 1, timeout=0.5)
+
+        wait_for(lambda: all(is_answered() for _ in range(10)))

@@ -129,6 +129,10 @@ async fn ask_node(local: &LocalNode, node: NodeId, questions: &Questions) -> Vec
         // The client should not wait here, but ask another node.
         return Vec::new();
     }
+    if local.host.is_node_down_for(node, limits::BOUNDS_TIMEOUT) {
+        // A frozen node would delay the answers about all other partitions.
+        return Vec::new();
+    }
     let Some(address) = local.host.node_address(node) else { return Vec::new() };
     let mut client =
         PeerServiceClient::new(local.channels.channel(&local.env, node, &address, false));
