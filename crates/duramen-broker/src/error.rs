@@ -107,7 +107,7 @@ pub enum BrokerError {
     },
     /// The operation may or may not have been executed.
     #[error(
-        "the outcome is unknown after a timeout; retrying with the same sequence number is safe"
+        "the outcome is unknown after a timeout; records may be retried with the same sequence number"
     )]
     UnknownOutcome,
     /// The operation timed out without any effect.

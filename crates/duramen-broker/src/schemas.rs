@@ -298,7 +298,7 @@ async fn create_topic(local: &ServingNode) -> Result<Arc<Topic>, BrokerError> {
         plan_create_schemas_topic(&state, avoid, now, &mut || local.env.random.next_u64())
     };
     if !matches!(planned, Err(PlanError::TopicExists { .. })) {
-        let (index, outcome) = local.writer.propose(&planned?).await?;
+        let (index, outcome) = local.writer.propose_harmless(&planned?).await?;
         local.metadata().wait_for(index).await?;
         match outcome {
             Created::TopicCreated { topic } => drop(wait_formed(local, topic, index).await),

@@ -336,16 +336,18 @@ impl MetadataWriter {
         }
     }
 
-    /// Proposes a command that changes nothing for its caller unless it returns. An unknown outcome
-    /// is then a plain failure, after which a client may repeat its call.
-    pub async fn propose_harmless(&self, command: &Command) -> Result<Outcome, MetadataError> {
+    /// Proposes a command that only prepares the call of a client. An unknown outcome is then a
+    /// plain failure, after which the client may repeat its call.
+    pub async fn propose_harmless(
+        &self,
+        command: &Command,
+    ) -> Result<(MetadataIndex, Outcome), MetadataError> {
         match self.propose(command).await {
-            Ok((_, outcome)) => Ok(outcome),
             Err(MetadataError::Propose(ProposeError::Unknown)) => {
                 let reason = "the metadata group did not answer".to_owned();
                 Err(MetadataError::Unavailable { reason })
             }
-            Err(error) => Err(error),
+            other => other,
         }
     }
 

@@ -32,7 +32,7 @@ impl Groups {
                 planned => planned?,
             }
         };
-        let (index, outcome) = local.writer.propose(&command).await?;
+        let (index, outcome) = local.writer.propose_harmless(&command).await?;
         match outcome {
             Made::TopicCreated { topic } => {
                 tracing::info!("created the shards of the consumer groups");

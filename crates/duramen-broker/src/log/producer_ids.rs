@@ -27,7 +27,7 @@ impl ProducerIds {
         let is_outdated = local.metadata().state().predates_recovery(ProducerId::new(block.0));
         if block.0 >= block.1 || is_outdated {
             let command = Command::AllocateProducers { count: limits::PRODUCER_BLOCK };
-            match local.writer.propose_harmless(&command).await? {
+            match local.writer.propose_harmless(&command).await?.1 {
                 Outcome::ProducersAllocated { first, count } => {
                     // In a request with plain records, an id of 0 means that there is no producer.
                     *block = (first.get().max(1), first.get().saturating_add(count));

@@ -106,7 +106,7 @@ async fn step(local: &LocalNode, identity: &SharedIdentity) -> Result<(), JoinEr
     }
     // Permissions may have been withdrawn while this node was down.
     if local.options.security.mode != Mode::Off && !local.is_registered() {
-        local.writer.propose(&Command::MarkFormed(Vec::new())).await?;
+        local.writer.propose_harmless(&Command::MarkFormed(Vec::new())).await?;
     }
     // The registration depends on the cluster's feature level.
     let register = plan_register_node(&local.metadata().state(), &local.node());
