@@ -14,7 +14,7 @@ pub struct GlobalArgs {
     /// Use the servers and credentials of this profile, or of none [env: DURAMEN_PROFILE]
     #[arg(long, global = true, value_name = "NAME")]
     pub profile: Option<String>,
-    /// Log filter: a level, or a list such as "info,duramen_raft=debug"; default: RUST_LOG
+    /// Log filter: a level, or a list such as "warn,duramen_raft=info"; default: RUST_LOG
     #[arg(long, global = true, value_name = "FILTER")]
     pub log: Option<String>,
     /// Format of log lines

@@ -3,8 +3,9 @@
 //! librdkafka's `send_offsets_to_transaction` asks three times within 0.3 s. If it finds no
 //! coordinator, it hangs beyond its timeout, so an election must not show as an error.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
+use duramen_env::panics::lock;
 use tokio::time::Instant;
 
 use crate::limits::{ELECTION_WAIT, ELECTION_WAIT_REST};
@@ -17,9 +18,10 @@ pub(crate) struct ElectionWait {
 }
 
 impl ElectionWait {
-    /// Whether a request that has found no coordinator since `asked` should look again.
+    /// Whether a request that has found no coordinator since `asked` should look again. Remembers a
+    /// wait that has failed.
     pub(crate) fn continues(&self, asked: Instant, now: Instant) -> bool {
-        let mut failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failed = lock(&self.failed);
         if failed.is_some_and(|at| now < at + ELECTION_WAIT_REST) {
             return false;
         }

@@ -8,7 +8,7 @@
 //!   entry is committed once a majority has acknowledged it.
 //!
 //! Three rules are essential for safety, and each has a test: a leader does not resume its old term
-//! after a restart; the applied and committed indexes never exceed the durable log end; a link
+//! after a restart; the saved state never exceeds the durable log end; a link
 //! fails its requests when responses stop.
 
 mod checkpoint;

@@ -7,7 +7,7 @@
 //! high watermark = end offset of the last applied entry
 //! ```
 //! After a restart, applied entries start at the checkpoint. So the high watermark may be lower
-//! than before until the leader reports what is committed. It never exceeds the durable log end.
+//! than before until the leader reports what is committed.
 
 mod compacted;
 mod partition;
