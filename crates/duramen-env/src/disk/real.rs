@@ -107,13 +107,18 @@ impl Disk for RealDisk {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DirLock>> {
         let file = OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
         rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive)?;
-        Ok(Box::new(RealLock { _file: file }))
+        Ok(Box::new(RealLock(file)))
     }
 }
 
 #[derive(Debug)]
-struct RealLock {
-    _file: File,
+struct RealLock(File);
+
+impl Drop for RealLock {
+    fn drop(&mut self) {
+        // A child that is being started shares the file, so closing it may not release the lock.
+        drop(self.0.unlock());
+    }
 }
 
 impl DirLock for RealLock {}
