@@ -1,8 +1,10 @@
 """Tests what the command and the nodes say about outages and common mistakes."""
 
 import json
+import os
 import re
 import shutil
+import signal
 import subprocess
 
 import pytest
@@ -183,3 +185,21 @@ def test_topic_list_and_produce_notice_a_lost_majority(three):
     wait_for(lambda: sum(it["alive"] for it in three.json("cluster describe", "")["nodes"]) == 1)
     assert re.search(r"orders +1 +3 +1 ", three.run("topic list", ""))
     assert "no acknowledgement yet: only 1 of 3 nodes is up" in producer.communicate("b\n", timeout=PATIENCE)[1]
+
+
+def test_dev_restarts_a_node_after_its_program_was_rebuilt(tmp_path):
+    def next_pid():
+        return next(it["pid"] for it in map(json.loads, dev.stdout) if it["event"] == "node")
+
+    program = tmp_path / "duramen"
+    shutil.copy(PROGRAM, program)
+    with subprocess.Popen([program, "dev", "--nodes", "1", "--port", "0", "--json"], stdout=subprocess.PIPE) as dev:
+        try:
+            first = next_pid()
+            next(it for it in map(json.loads, dev.stdout) if it["event"] == "ready")
+            program.unlink()
+            program.symlink_to(PROGRAM)
+            os.kill(first, signal.SIGKILL)
+            assert next_pid() != first
+        finally:
+            dev.terminate()

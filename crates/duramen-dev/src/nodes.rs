@@ -7,6 +7,7 @@ pub(crate) mod servicebus;
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::OnceLock;
 
 use duramen_command::context::Context;
 use duramen_command::error::CliError;
@@ -210,8 +211,11 @@ impl ClusterPlan {
         log: LogTo,
         faults_seed: Option<u64>,
     ) -> Result<Child, CliError> {
+        // After a new build has replaced the file, the system no longer tells its path.
+        static PROGRAM: OnceLock<PathBuf> = OnceLock::new();
         let program = std::env::current_exe()
             .map_err(|source| CliError::System { action: "find this program", source })?;
+        let program = PROGRAM.get_or_init(|| program);
         std::fs::create_dir_all(&node.dir).map_err(CliError::file("create", &node.dir))?;
         let stderr = match log {
             LogTo::Pipe => Stdio::piped(),
