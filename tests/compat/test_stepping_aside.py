@@ -144,3 +144,6 @@ def test_frozen_node_does_not_delay_the_list_of_topics(tmp_path):
                 return b"single" in all_topics_at(servers, 1, timeout=0.5)
 
         wait_for(lambda: all(is_answered() for _ in range(10)))
+        # The SDK picks any node, and would wait 5 s for the frozen one.
+        for _ in range(15):
+            servers.run("topic list --timeout 4s", login=f"--servers {HOST}:{servers.port(1, GRPC)}")

@@ -209,6 +209,10 @@ impl Cluster {
             .await?;
         self.saw_metadata_index(answer.metadata_index);
         lock(&self.metadata).apply_cluster(&answer);
+        // A frozen node accepts connections, so the next call would wait for it.
+        for down in answer.nodes.iter().filter(|it| !it.alive).filter_map(|it| it.node.as_ref()) {
+            self.prefer_other_than(&Arc::from(down.address.as_str()));
+        }
         Ok(answer)
     }
 
