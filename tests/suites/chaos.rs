@@ -71,3 +71,18 @@ fn acknowledged_records_survive_packet_loss() {
     say(said.lines().last().unwrap_or_default());
     assert!(output.status.success(), "{said}{}", String::from_utf8_lossy(&output.stderr));
 }
+
+#[tokio::test]
+async fn impossible_fault_is_a_finding() {
+    let options = RunOptions {
+        program: program(),
+        nodes: 3,
+        rounds: 1,
+        seed: 1,
+        nemeses: vec![Nemesis::SlowLinks],
+        audit_every: 1,
+        load: LOAD,
+        network: Network::Namespaces,
+    };
+    assert!(run(&options).await.findings[0].what.contains("cannot delay packets"));
+}

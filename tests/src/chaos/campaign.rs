@@ -74,25 +74,22 @@ impl RunOptions {
     }
 }
 
-/// Runs all rounds. Faults that are impossible on this machine are skipped with a notice.
+/// Runs all rounds. A fault that is impossible on this machine is a finding.
 pub async fn run(options: &RunOptions) -> Run {
-    let mut possible = options.clone();
-    possible.nemeses.retain(|nemesis| match nemesis.why_impossible(options.network) {
-        Some(why) => {
-            progress(format_args!("SKIPPED: {nemesis}: {why}"));
-            false
-        }
-        None => true,
-    });
     let mut run = Run::default();
-    if possible.nemeses.is_empty() {
+    let finding = |what: String| Finding { what, repeat: options.command() };
+    for nemesis in &options.nemeses {
+        if let Some(why) = nemesis.why_impossible(options.network) {
+            run.findings.push(finding(format!("leave {nemesis} out of --nemeses: {why}")));
+        }
+    }
+    if !run.findings.is_empty() {
         return run;
     }
-    let finding = |what: String| Finding { what, repeat: options.command() };
     let testbed = TestbedOptions {
         program: options.program.clone(),
         nodes: options.nodes,
-        disks: disks(&possible),
+        disks: disks(options),
         network: options.network,
     };
     let mut testbed = match Testbed::start(&testbed).await {
@@ -102,7 +99,7 @@ pub async fn run(options: &RunOptions) -> Run {
             return run;
         }
     };
-    if let Err(error) = rounds(&possible, &mut testbed, &mut run).await {
+    if let Err(error) = rounds(options, &mut testbed, &mut run).await {
         run.findings.push(finding(format!("after {} rounds: {error}", run.rounds)));
     }
     run.findings.extend(run.audit.findings().into_iter().map(finding));

@@ -33,7 +33,7 @@ pub(crate) struct Arguments {
     /// Seed for all random choices
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Use only these faults [default: all that are possible on this machine]
+    /// Use only these faults [default: all that the network allows]
     #[arg(long, value_enum, value_delimiter = ',')]
     nemeses: Vec<Nemesis>,
     /// How the nodes are connected
@@ -86,13 +86,17 @@ async fn run_rounds(arguments: &Arguments) -> ExitCode {
 }
 
 async fn rounds(arguments: &Arguments) -> (Figures, Vec<Finding>) {
-    let chosen = arguments.nemeses.clone();
+    let mut nemeses = arguments.nemeses.clone();
+    if nemeses.is_empty() {
+        nemeses = Nemesis::all();
+        nemeses.retain(|it| arguments.network == Network::Proxies || *it != Nemesis::SlowLinks);
+    }
     let options = RunOptions {
         program: program(),
         nodes: arguments.nodes,
         rounds: arguments.rounds,
         seed: arguments.seed,
-        nemeses: if chosen.is_empty() { Nemesis::all() } else { chosen },
+        nemeses,
         audit_every: arguments.audit_every,
         load: LOAD,
         network: arguments.network,
