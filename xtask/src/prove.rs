@@ -38,7 +38,7 @@ fn prove(root: &Path, arguments: &[String]) -> Result<bool, String> {
             break;
         }
         check_source(root, &commit)?;
-        let seed = record.failed_seed(proof).unwrap_or(start.as_secs());
+        let seed = record.open_seed(proof).unwrap_or(start.as_secs());
         let outcome = attempt(root, proof, seed, deadline - start)?;
         // It keeps its place, unless a whole budget was too short: then it must not block the others.
         if outcome == Outcome::Unfinished && place > 0 {

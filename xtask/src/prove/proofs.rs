@@ -3,7 +3,7 @@
 use crate::compat;
 
 /// Each name with its variables and the arguments of `cargo xtask`. `#` stands for a new seed.
-const CAMPAIGNS: [(&str, &str); 23] = [
+const CAMPAIGNS: [(&str, &str); 31] = [
     ("sim-log", "sim --seeds 300 --from #000"),
     ("sim-kafka", "DURAMEN_SIM_KAFKA=1 sim --seeds 300 --from #000"),
     ("sim-queue", "sim --queue --seeds 300 --from #000"),
@@ -16,17 +16,34 @@ const CAMPAIGNS: [(&str, &str); 23] = [
     ("crashpoints", "crashpoints --traces 2 --from #"),
     ("corrupt", "corrupt --files 20000 --from #"),
     ("chaos", "chaos --rounds 180 --seed #"),
+    ("chaos-namespaces", "chaos --rounds 180 --network namespaces --seed #"),
+    ("chaos-scenarios", "chaos --scenario all"),
     ("powercut", "powercut --rounds 20 --seed #"),
     ("powercut-control", "powercut --control"),
     ("life", "life --rounds 20 --seed #"),
     ("groups-churn", "groups churn --records 200000 --seconds 40 --coordinator-kills 5 --seed #"),
     ("groups-moves", "groups moves"),
+    ("groups-many", "groups many"),
+    ("groups-zombie", "groups zombie"),
     ("queues", "queues"),
     ("hostile-grpc", "hostile --minutes 10 --seed #"),
     ("hostile-kafka", "hostile --kafka --minutes 10 --seed #"),
     ("fuzz", "fuzz --seconds 30 --seed #"),
-    ("mutants", "mutants --starts 1 --seeds 100"),
+    ("mutants", "mutants --starts 1 --seeds 100 --from #000"),
     ("properties", "PROPTEST_RNG_SEED=# PROPTEST_CASES=2000 test"),
+    (
+        "large-logins",
+        "HANDSHAKES=10000 RECONNECTS=5000 STRANGERS=10000 FLOOD_SECONDS=15 compat python test_security_load.py",
+    ),
+    (
+        "large-operations",
+        "MOVED_MEGABYTES=300 DISK_MEGABYTES=200 PARTITIONS=5000 compat python test_operations.py",
+    ),
+    ("large-http", "HTTP_PARTITIONS=5000 compat python test_http_scale.py"),
+    (
+        "large-console",
+        "DURAMEN_REQUIRE_BROWSER=1 DURAMEN_CONSOLE_RECORDS=1000000 DURAMEN_CONSOLE_TAIL_RATE=50000 compat python console",
+    ),
 ];
 
 /// The suites that `cargo xtask compat` runs only if they are named.

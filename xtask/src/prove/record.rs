@@ -80,9 +80,12 @@ impl Record {
         found.map(|(_, run)| run)
     }
 
-    /// Returns the seed of a failure that no success has followed. New seeds must not hide it.
-    pub(super) fn failed_seed(&self, proof: &Proof) -> Option<u64> {
-        self.last(proof, Outcome::Failed).map(|run| run.seed)
+    /// Returns the seed of a failed or unfinished run that no success has followed. New seeds must
+    /// hide neither a failure nor a hang.
+    pub(super) fn open_seed(&self, proof: &Proof) -> Option<u64> {
+        self.last(proof, Outcome::Failed)
+            .or(self.last(proof, Outcome::Unfinished))
+            .map(|run| run.seed)
     }
 
     pub(super) fn outcome_at(&self, proof: &Proof, commit: &str) -> Option<Outcome> {
@@ -139,11 +142,11 @@ mod tests {
 
     #[test]
     fn proof_that_has_waited_longest_is_first() {
-        let proofs = select(&["chaos", "life", "fuzz", "mutants"].map(String::from)).unwrap();
-        let text = "fuzz passed old 1 9\nchaos failed new 2 9\nlife passed new 3 9\n";
+        let proofs = select(&["queues", "life", "fuzz", "mutants"].map(String::from)).unwrap();
+        let text = "fuzz passed old 1 9\nqueues failed new 2 9\nlife passed new 3 9\n";
         let record = Record::parse(text).unwrap();
         let due: Vec<_> = record.due(&proofs, "new").iter().map(|it| it.name.as_str()).collect();
-        assert_eq!(due, ["mutants", "fuzz", "chaos"]);
+        assert_eq!(due, ["mutants", "fuzz", "queues"]);
         assert_eq!(record.text(), text);
         assert!(Record::parse("life won new 3 9").is_err());
     }
@@ -154,11 +157,13 @@ mod tests {
         let run = |outcome| Run { outcome, commit: "c".into(), seed: 7, seconds: 1 };
         let mut record = Record::parse("life passed a 1 61\nlife failed b 7 9").unwrap();
         record.add(&proofs[0], run(Outcome::Unfinished));
-        assert_eq!(record.failed_seed(&proofs[0]), Some(7));
+        assert_eq!(record.open_seed(&proofs[0]), Some(7));
         let table = record.table(&proofs, "c").split_whitespace().collect::<Vec<_>>().join(" ");
         let row = "life unfinished a 2 failed at b: cargo xtask life --rounds 20 --seed 7 0 of 1";
         assert!(table.contains(row), "{table}");
         record.add(&proofs[0], run(Outcome::Passed));
         assert_eq!(record.text(), "life passed c 7 1\n");
+        record.add(&proofs[0], run(Outcome::Unfinished));
+        assert_eq!(record.open_seed(&proofs[0]), Some(7));
     }
 }
