@@ -15,7 +15,7 @@ enum Work {
     /// Runs `cargo` with these arguments, which are separated by spaces.
     Cargo(&'static str),
     /// The same, but the output is printed only after a failure.
-    Background(&'static str),
+    Quiet(&'static str),
     /// Calls a function that returns whether the step has passed.
     Call(fn(&Path) -> bool),
     /// Runs some lists of steps at the same time.
@@ -49,8 +49,8 @@ const DOWNLOADS: [Step; 5] = [
 const BUILD: [Step; 4] = [
     // `--lib` adds the extension module of the Python SDK, with the same features as the tests.
     Step("build", Work::Cargo("build --locked --workspace --tests --lib")),
-    Step("examples in the documentation", Work::Background(testing::EXAMPLES)),
-    Step("clippy", Work::Background("clippy --locked --workspace --all-targets -- -Dwarnings")),
+    Step("examples in the documentation", Work::Quiet(testing::EXAMPLES)),
+    Step("clippy", Work::Quiet("clippy --locked --workspace --all-targets -- -Dwarnings")),
     Step("documentation", Work::Call(document)),
 ];
 
@@ -58,15 +58,15 @@ const BUILD: [Step; 4] = [
 const SIDE_LINTS: [Step; 3] = [
     Step(
         "SDK with default features",
-        Work::Background("clippy --locked --profile=tool -p duramen-client -- -Dwarnings"),
+        Work::Quiet("clippy --locked --profile=tool -p duramen-client -- -Dwarnings"),
     ),
     Step(
         "batches without codecs",
-        Work::Background("clippy --locked --profile=tool -p duramen-record -- -Dwarnings"),
+        Work::Quiet("clippy --locked --profile=tool -p duramen-record -- -Dwarnings"),
     ),
     Step(
         "generated code",
-        Work::Background("run --locked --profile=tool -p xtask -F proto --bin=proto -- --check"),
+        Work::Quiet("run --locked --profile=tool -p xtask -F proto --bin=proto -- --check"),
     ),
 ];
 
@@ -107,7 +107,7 @@ fn run_until(failed: &Mutex<Vec<&'static str>>, root: &Path, steps: &[Step]) {
         let start = Instant::now();
         let passed = match work {
             Work::Cargo(arguments) => succeeds(cargo_command(root).args(arguments.split(' '))),
-            Work::Background(arguments) => output(&mut in_background(root, arguments)).is_some(),
+            Work::Quiet(arguments) => output(&mut strict_cargo(root, arguments)).is_some(),
             Work::Call(function) => function(root),
             Work::Together(lists) => {
                 std::thread::scope(|scope| {
@@ -134,12 +134,12 @@ fn check_dependencies(root: &Path) -> bool {
 /// Checks the documentation. With the variables that `cargo clippy` sets, cargo finds the crates
 /// already checked.
 fn document(root: &Path) -> bool {
-    let mut command = in_background(root, "doc --locked --workspace --no-deps");
+    let mut command = strict_cargo(root, "doc --locked --workspace --no-deps");
     command.env("RUSTC_WORKSPACE_WRAPPER", Path::new(&cargo()).with_file_name("clippy-driver"));
     output(command.env("CLIPPY_ARGS", "-Dwarnings__CLIPPY_HACKERY__")).is_some()
 }
 
-fn in_background(root: &Path, arguments: &str) -> Command {
+fn strict_cargo(root: &Path, arguments: &str) -> Command {
     let mut command = cargo_command(root);
     command.args(arguments.split(' '));
     // Read by `cargo doc` and by the examples in the documentation.
