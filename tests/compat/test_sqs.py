@@ -192,6 +192,18 @@ def test_largest_message_is_delivered_and_larger_ones_are_rejected(sqs):
             queue.poll(**parameters)
 
 
+def test_duplicates_do_not_restart_their_window(cluster, sqs):
+    queue = Queue(sqs, ".fifo", **FIFO, ContentBasedDeduplication="true")
+    run(cluster, f"queue alter {queue.name} --set dedup.window=2s")
+
+    def send_and_count():
+        queue.send("tick", MessageGroupId="clock")
+        return queue.counts()[0]
+
+    wait_for(lambda: send_and_count() > 1, "only the first message was kept", patience=30)
+    assert bodies(queue.take(2))[:2] == ["tick", "tick"]
+
+
 def test_fifo_queue_orders_groups_and_skips_duplicates(sqs):
     queue = Queue(sqs, ".fifo", **FIFO, ContentBasedDeduplication="true")
     sent = [queue.send(body, MessageGroupId=body[0]) for body in ["a1", "a2", "a1", "b1"]]
