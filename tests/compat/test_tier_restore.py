@@ -353,6 +353,29 @@ def test_unfinished_restore_uploads_no_skipped_offsets_and_stops_no_catalog(tier
     assert node("consume events") == numbers(10, 30)
 
 
+def test_restored_records_leave_the_disk_before_the_restore_ends(tier):
+    node = tier.start("node", tier.options())
+    node.create("events", options=f"{TIERED} --config local.retention.ms=1d")
+    values = [f"{it:0100000}" for it in range(41)]
+    for part in (values[:-1], values[-1:]):
+        node("produce events --compression none", part)
+        node("backup dir")
+    node("topic delete events --yes")
+    last = max(tier.home.glob("dir/batches/*/0/*"))
+    hidden = last.rename(tier.home / "hidden")
+    node("restore dir", code=1)
+    [replica] = node.servers.home.glob(f"data-1/partitions/{node.json('topic describe events')['id']}-*")
+
+    def is_trimmed():
+        with contextlib.suppress(FileNotFoundError):
+            return not any(values[1].encode() in it.read_bytes() for it in replica.glob("*.log"))
+
+    wait_for(is_trimmed, "the oldest records stay on the disk")
+    hidden.rename(last)
+    assert node.json("restore dir")["copied_bytes"] < 2 * len(values[-1])
+    assert node("consume events") == values
+
+
 def test_no_catalog_is_written_without_the_schema_registry(tier):
     old, new = tier.start("old", ""), tier.start("new", tier.options())
     SchemaRegistryClient({"url": f"http://{old.servers.addresses(HTTP)}"}).register_schema("s", Schema('"string"', "AVRO"))
