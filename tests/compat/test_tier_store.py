@@ -121,6 +121,12 @@ def test_deletion_lists_only_the_oldest_objects_and_takes_one_request(node, stor
     assert (operations.count("list"), operations.count("delete")) == (1, 0)
 
 
+def test_backup_has_the_checksums_that_object_lock_needs(plain, store):
+    store.needs_checksums = True
+    plain("backup s3://backups/copy")
+    assert store.keys("manifests")
+
+
 def test_catalogs_have_the_checksums_and_the_prefix_of_uploads(node, store):
     store.needs_checksums = True
     node.start_on("café~1")
