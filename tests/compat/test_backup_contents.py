@@ -323,15 +323,16 @@ def test_users_acls_and_quotas_are_saved_and_restored_alone(tmp_path):
         old.start_secured().create_user("shop")
         old.create_topic("shop")
         old.run("backup ../all --security")
+        new.start_secured().create_topic("shop")
+        assert "--security-only" in new.run("restore ../all --security", code=1)
+
         old.run("quota set --for shop --requests 500")
         assert old.json("backup ../users --security-only")["topics"] == 0
         assert old.json("verify ../users", login="")["sound"]
         for mixed in ["../all --security-only", "../users"]:
             assert "use a new one" in old.run(f"backup {mixed} --keep 1", code=1)
 
-        new.start_secured().create_topic("shop")
-        for line in ["../all --security", "../users"]:
-            assert "--security-only" in new.run(f"restore {line}", code=1)
+        assert "--security-only" in new.run("restore ../users", code=1)
         assert new.json("restore ../all --security-only")["topics"] == 0
         shutil.copy(old.home / "shop.password", new.home)
         new.run("consume shop", password_login("shop"))

@@ -58,9 +58,9 @@ def test_requests_of_a_restore_do_not_follow_the_history(tmp_path):
             assert node.json(f"restore {SOURCE}")["records"] == count
             # The new cluster writes its markers and catalogs in the background.
             requests[count] = sum(str(CLUSTER) in it for it in store.requests)
+            assert 0 < requests[count] <= 2 * requests[100] <= 40
             for offset in (0, count // 2, count - 1):
                 assert node(f"consume events --offset {offset} --count 1") == [str(offset)]
-    assert 0 < requests[10_000] <= 2 * requests[100] <= 40
 
 
 def objects(start, end):
