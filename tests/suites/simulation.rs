@@ -28,8 +28,8 @@ fn same_seed_gives_same_trace_in_two_processes() {
     assert_eq!(first, simulate(11, &["--trace"]));
 }
 
+/// This is long, but it tests our first promise, so `cargo test` runs it.
 #[test]
-#[ignore = "long"]
 fn acknowledged_records_survive_power_failures_of_leaders() {
     let trace = simulate(7, &["--trace", "--faults", "power-leader,power-all"]);
     assert!(trace.lines().any(|line| line.contains("power-leader of")));
