@@ -53,7 +53,7 @@ pub(crate) struct Arguments {
     json: bool,
 }
 
-pub(crate) fn main(arguments: Arguments) -> ExitCode {
+pub(crate) fn start(arguments: Arguments) -> ExitCode {
     if arguments.network == Network::Namespaces && !namespaces::is_inside() {
         return match namespaces::available().and_then(|()| namespaces::enter().map_err(text)) {
             Ok(code) => code.into(),

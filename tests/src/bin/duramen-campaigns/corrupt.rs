@@ -33,7 +33,7 @@ pub(crate) struct Arguments {
     ending: Ending,
 }
 
-pub(crate) fn main(arguments: Arguments) -> ExitCode {
+pub(crate) fn start(arguments: Arguments) -> ExitCode {
     if let Err(code) = arguments.ending.plant() {
         return code;
     }

@@ -37,7 +37,7 @@ pub(crate) struct Arguments {
     ending: Ending,
 }
 
-pub(crate) fn main(arguments: Arguments) -> ExitCode {
+pub(crate) fn start(arguments: Arguments) -> ExitCode {
     if arguments.list {
         SUBJECTS.iter().for_each(|subject| progress(subject.name));
         FaultKind::ALL.iter().for_each(progress);

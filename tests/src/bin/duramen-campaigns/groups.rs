@@ -78,7 +78,7 @@ enum What {
 }
 
 #[tokio::main]
-pub(crate) async fn main(arguments: Arguments) -> ExitCode {
+pub(crate) async fn start(arguments: Arguments) -> ExitCode {
     let program = arguments.program.unwrap_or_else(crate::program_under_test);
     let done = match arguments.what {
         What::Churn { records, partitions, consumers, seconds, coordinator_kills, seed } => {

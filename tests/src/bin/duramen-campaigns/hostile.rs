@@ -58,7 +58,7 @@ pub(crate) struct Arguments {
 }
 
 #[tokio::main]
-pub(crate) async fn main(arguments: Arguments) -> ExitCode {
+pub(crate) async fn start(arguments: Arguments) -> ExitCode {
     // Every client has several connections.
     duramen_env::raise_open_files();
     let program = arguments.program.clone().unwrap_or_else(crate::program_under_test);

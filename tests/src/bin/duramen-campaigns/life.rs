@@ -28,7 +28,7 @@ pub(crate) struct Arguments {
 }
 
 #[tokio::main]
-pub(crate) async fn main(arguments: Arguments) -> ExitCode {
+pub(crate) async fn start(arguments: Arguments) -> ExitCode {
     let Arguments { rounds, seed, json, program } = arguments;
     let program = program.unwrap_or_else(crate::program_under_test);
     match run(&LifeOptions { program, rounds, seed }).await {

@@ -42,16 +42,16 @@ enum Command {
 
 fn main() -> ExitCode {
     match Command::parse() {
-        Command::Chaos(arguments) => chaos::main(arguments),
-        Command::Corrupt(arguments) => corrupt::main(arguments),
-        Command::Crashpoints(arguments) => crashpoints::main(arguments),
-        Command::Groups(arguments) => groups::main(arguments),
-        Command::Hostile(arguments) => hostile::main(arguments),
-        Command::Life(arguments) => life::main(arguments),
+        Command::Chaos(arguments) => chaos::start(arguments),
+        Command::Corrupt(arguments) => corrupt::start(arguments),
+        Command::Crashpoints(arguments) => crashpoints::start(arguments),
+        Command::Groups(arguments) => groups::start(arguments),
+        Command::Hostile(arguments) => hostile::start(arguments),
+        Command::Life(arguments) => life::start(arguments),
         #[cfg(feature = "planted")]
-        Command::Mutants(arguments) => mutants::main(arguments),
-        Command::Powercut(arguments) => powercut::main(arguments),
-        Command::Queues(arguments) => queues::main(arguments),
+        Command::Mutants(arguments) => mutants::start(arguments),
+        Command::Powercut(arguments) => powercut::start(arguments),
+        Command::Queues(arguments) => queues::start(arguments),
         Command::HasFuse => exit_code(FaultFs::available()),
         Command::HasNamespaces => exit_code(namespaces::available()),
     }

@@ -37,7 +37,7 @@ fn parse_bug(name: &str) -> Result<Planted, String> {
     Planted::parse(name).ok_or_else(|| format!("unknown bug, must be one of {}", names.join(", ")))
 }
 
-pub(crate) fn main(arguments: Arguments) -> ExitCode {
+pub(crate) fn start(arguments: Arguments) -> ExitCode {
     let bugs = match arguments.bugs.as_slice() {
         [] => Planted::ALL.to_vec(),
         chosen => chosen.to_vec(),

@@ -44,7 +44,7 @@ pub(crate) struct Arguments {
 }
 
 #[tokio::main]
-pub(crate) async fn main(arguments: Arguments) -> ExitCode {
+pub(crate) async fn start(arguments: Arguments) -> ExitCode {
     if let Err(reason) = FaultFs::available() {
         progress(format_args!("cannot run here: {reason}"));
         return ExitCode::FAILURE;

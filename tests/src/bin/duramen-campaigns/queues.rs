@@ -67,7 +67,7 @@ async fn run(scenario: Scenario, program: &Path, size: Option<u64>) -> Outcome<R
 }
 
 #[tokio::main]
-pub(crate) async fn main(arguments: Arguments) -> ExitCode {
+pub(crate) async fn start(arguments: Arguments) -> ExitCode {
     let Arguments { scenarios, size, json, program } = arguments;
     let program = program.unwrap_or_else(crate::program_under_test);
     let mut code = ExitCode::SUCCESS;
