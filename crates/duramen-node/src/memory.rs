@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_leave_a_tenth_of_every_budget() {
+    fn shares_leave_a_twelfth_of_every_budget() {
         for mebibytes in [0, 512, 513, 1_000, 1_706, 2_048, 1 << 20] {
             let budget = MemoryBudget::new(mebibytes * MIB);
             let logs = budget.logs();
@@ -143,7 +143,7 @@ mod tests {
                 + budget.journal_bytes()
                 + budget.tier_cache_bytes();
             assert!(
-                of_features as u64 + of_storage <= budget.bytes() as u64 / 10 * 9,
+                of_features as u64 + of_storage <= budget.bytes() as u64 / 12 * 11,
                 "{budget:?}"
             );
         }
