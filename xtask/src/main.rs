@@ -78,5 +78,9 @@ fn root() -> PathBuf {
 
 /// Prints a line. Ignores errors, because the reader may have closed the pipe.
 fn say(line: &str) {
+    // Tests provoke failures on purpose, and their harness does not capture this output.
+    if cfg!(test) {
+        return;
+    }
     drop(writeln!(std::io::stdout(), "{line}"));
 }
