@@ -36,7 +36,7 @@ async fn topic_grows_changes_its_leader_and_loses_its_oldest_records() {
     let mut consumer = client.consumer("elms", ConsumerOptions::default()).await.unwrap();
     assert_eq!(consumer.next().await.unwrap().unwrap().offset.get(), 3);
 
-    refuse("topic alter elms --partitions 4", "keys will change their partition").await;
+    refuse("topic alter elms --partitions 4", "stay where they are. Consumers, and\nqueues").await;
     for line in ["topic alter elms --partitions 3 --yes", "topic alter elms --partitions 3"] {
         let topic = run(line).await;
         assert_eq!(topic["partitions"].as_array().unwrap().len(), 3);

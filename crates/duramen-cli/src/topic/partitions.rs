@@ -87,7 +87,7 @@ pub(super) async fn grow(
         )));
     }
     if total > present {
-        output::note(KEYS_CHANGE);
+        output::multiline_note(KEYS_CHANGE);
         insist(client, &format!("Grow {name} from {present} to {total} partitions"), yes)?;
         topic = admin.add_partitions(name, total).await?;
     }
