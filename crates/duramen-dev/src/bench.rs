@@ -211,6 +211,9 @@ pub(crate) async fn run(command: BenchCommand, mut context: Context) -> Result<(
             )));
         }
     }
+    if cfg!(debug_assertions) {
+        output::note("this program is hardly optimized, and many times slower than a release");
+    }
     let mut signals = Signals::new()?;
     let cluster = match command.starts_cluster() {
         true => {

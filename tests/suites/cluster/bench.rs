@@ -68,6 +68,9 @@ async fn bench_prints_plausible_results() {
             assert!(!report[field].is_null(), "{name} has no {field}: {report}");
         }
         assert_eq!(report["bench"], name);
+        if std::env::var_os("DURAMEN_PROGRAM").is_none() {
+            assert_eq!(output.stderr.contains("hardly optimized"), cfg!(debug_assertions));
+        }
         assert_eq!((value(&report, "size"), value(&report, "errors")), (2000.0, 0.0));
         let (records, seconds) = (value(&report, "records"), value(&report, "seconds"));
         let part = 0.01 / seconds;
