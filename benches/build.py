@@ -42,7 +42,7 @@ def main() -> None:
             cpu, elapsed = measure(command, clone)
             print(f"| {name} | {cpu:.1f} | {elapsed:.1f} |", flush=True)
     except subprocess.CalledProcessError as error:
-        sys.exit(f"error: {error}")
+        sys.exit(f"error: {error.cmd[0]} {error.cmd[1]} has failed")
 
 
 if __name__ == "__main__":

@@ -138,6 +138,10 @@ pub fn run(options: &Options, progress: &mut dyn FnMut(u64, &Tally)) -> Outcome 
         }
         progress(seed, &total);
     }
+    if total.tried == 0 && total.faults == 0 && outcome.findings.is_empty() {
+        let what = "nothing was tested: check --subject, --only and --traces".into();
+        outcome.findings.push(Finding { what, repeat: "cargo xtask crashpoints --list".into() });
+    }
     total.report(outcome.traces, &mut outcome.figures);
     outcome.figures.set("tried_by_subject", by_subject);
     outcome

@@ -63,3 +63,17 @@ fn damage_is_always_detected_and_never_served() {
     assert!(outcome.table.keys().any(|(region, _)| region.contains("compacted")));
     assert!(outcome.table.keys().any(|(region, _)| region.contains("journal/needed")));
 }
+
+#[test]
+fn unknown_subject_does_not_pass() {
+    let subject = Some("unknown".to_owned());
+    let options = crashpoints::Options {
+        traces: 1,
+        from: 1,
+        subject,
+        only: None,
+        faults_max: 1,
+        stop_early: false,
+    };
+    assert!(crashpoints::run(&options, &mut |_, _| {}).findings[0].what.contains("--subject"));
+}
