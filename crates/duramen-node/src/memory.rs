@@ -79,7 +79,7 @@ impl MemoryBudget {
     /// The memory for requests that other nodes have not answered.
     #[must_use]
     pub fn link_bytes(self) -> usize {
-        self.share(64 * MIB, 256 * MIB)
+        self.share(64 * MIB, 128 * MIB)
     }
 
     /// The size of a new journal, whose frames are also in memory.
