@@ -124,13 +124,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_leave_a_twelfth_of_every_budget() {
+    fn shares_leave_a_seventh_for_links_and_state() {
         for mebibytes in [0, 512, 513, 1_000, 1_706, 2_048, 1 << 20] {
             let budget = MemoryBudget::new(mebibytes * MIB);
             let logs = budget.logs();
             let of_features = budget.clients().node_bytes
                 + budget.clients().unread_bytes
-                + budget.link_bytes()
                 + budget.queue_cache_bytes()
                 + budget.queue_call_bytes()
                 + budget.exclusive_queue_bytes()
@@ -142,10 +141,10 @@ mod tests {
                 + logs.page_table_bytes
                 + budget.journal_bytes()
                 + budget.tier_cache_bytes();
-            assert!(
-                of_features as u64 + of_storage <= budget.bytes() as u64 / 12 * 11,
-                "{budget:?}"
-            );
+            let shares = of_features as u64 + of_storage;
+            assert!(shares <= budget.bytes() as u64 / 7 * 6, "{budget:?}");
+            let with_links = shares + budget.link_bytes() as u64;
+            assert!(with_links <= budget.bytes() as u64 / 12 * 11, "{budget:?}");
         }
     }
 }
