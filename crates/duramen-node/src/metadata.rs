@@ -362,8 +362,8 @@ impl MetadataWriter {
         // Follow one or two redirects, because this node's knowledge of the leader may be outdated.
         for _ in 0..2 {
             let Some(replica) = leader else { break };
-            let Some(address) = self.peer_address(replica) else { break };
-            match self.ask(&address, command.clone()).await {
+            let Some(node) = self.node_of(replica) else { break };
+            match self.ask(node, command.clone()).await {
                 Attempt::Elsewhere(next) => leader = next.filter(|next| *next != replica),
                 done => return done,
             }
@@ -371,26 +371,35 @@ impl MetadataWriter {
         Attempt::Elsewhere(None)
     }
 
-    /// Returns the peer address of a metadata replica's node.
-    fn peer_address(&self, replica: ReplicaId) -> Option<String> {
+    /// Returns the node of a metadata replica.
+    fn node_of(&self, replica: ReplicaId) -> Option<NodeId> {
         let known = self.copy.state().node_of_incarnation(replica).map(|node| node.id);
         let founded = || {
             let founder = self.founders.iter().find(|f| f.incarnation == replica.get());
             founder.map(|founder| NodeId::new(founder.node))
         };
-        self.host.node_address(known.or_else(founded)?)
+        known.or_else(founded)
     }
 
-    async fn ask(&self, address: &str, command: Bytes) -> Attempt {
-        let channel = self.leader.to(&self.env, address);
+    async fn ask(&self, node: NodeId, command: Bytes) -> Attempt {
+        if self.host.is_node_frozen(node) {
+            return Attempt::Elsewhere(None);
+        }
+        let Some(address) = self.host.node_address(node) else { return Attempt::Elsewhere(None) };
+        let channel = self.leader.to(&self.env, &address);
         let mut client = PeerServiceClient::new(channel.clone());
         let cluster_id = Bytes::copy_from_slice(self.cluster.as_bytes());
         let request = pb::ProposeMetadataRequest { cluster_id, command };
-        let asked = client.propose_metadata(request);
-        let result = match tokio::time::timeout(limits::PROPOSE_TIMEOUT / 3, asked).await {
-            Ok(Ok(response)) => response.into_inner().result,
-            Ok(Err(status)) => return Attempt::Unknown(status.message().to_owned()),
-            Err(_) => return Attempt::Unknown("the metadata leader did not respond".to_owned()),
+        let given_up =
+            tokio::time::timeout(limits::PROPOSE_TIMEOUT / 3, self.host.until_frozen(node));
+        let answer = tokio::select! {
+            biased;
+            answer = client.propose_metadata(request) => answer,
+            _ = given_up => return Attempt::Unknown("the metadata leader did not respond".to_owned()),
+        };
+        let result = match answer {
+            Ok(response) => response.into_inner().result,
+            Err(status) => return Attempt::Unknown(status.message().to_owned()),
         };
         self.leader.keep(channel);
         use pb::propose_metadata_response::Result as Wire;

@@ -58,6 +58,8 @@ pub fn choose_node(local: &LocalNode, id: TopicPartition) -> Option<NodeId> {
     if local.replicas.get(id).is_some_and(|handle| handle.group.serving_term().is_some()) {
         return Some(own);
     }
-    let is_up = |node: &NodeId| *node != own && local.host.is_node_up(*node);
+    let is_up = |node: &NodeId| {
+        *node != own && local.host.is_node_up(*node) && !local.host.is_node_frozen(*node)
+    };
     local.channels.leader(id).filter(is_up).or_else(|| likely_leader(local, id).filter(is_up))
 }

@@ -54,6 +54,10 @@ pub const BEAT_RECENT: Duration = Duration::from_millis(200);
 /// A node that has not answered this many beats gets no more, and counts as silent.
 pub const BEATS_UNANSWERED_MAX: usize = 6;
 
+/// Calls stop waiting for a node that has been silent for this long. Its groups have usually elected
+/// other leaders by then, while its connections fail only seconds later.
+pub const FROZEN_AFTER: Duration = Duration::from_secs(1);
+
 /// Each voter campaigns this much later than the one before it, whose election has usually ended by
 /// then.
 pub const SUCCESSOR_DELAY: Duration = Duration::from_millis(150);

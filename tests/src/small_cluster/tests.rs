@@ -1,6 +1,7 @@
 //! Short scenarios on the simulated cluster.
 
 mod deletion;
+mod frozen;
 mod growth;
 mod moves;
 mod upgrade;

@@ -34,6 +34,9 @@ pub(crate) async fn route<F: Future<Output = Result<Answer, BrokerError>>>(
     loop {
         let result = match choose_node(local, id) {
             Some(node) if node == local.host.identity().node => here().await.map_err(Failure::from),
+            Some(node) if call.is_repeatable() => {
+                send_unless_frozen(local, node, peer_call()).await
+            }
             Some(node) => send(local, node, peer_call()).await,
             None => Err(Failure::NotLeader(None)),
         };
@@ -86,10 +89,27 @@ pub(crate) async fn await_applied(local: &ServingNode, index: MetadataIndex) {
     let mut nodes: Vec<NodeId> = local.metadata().state().nodes().map(|node| node.id).collect();
     nodes.retain(|node| can_ask && *node != own && local.host.is_node_up(*node));
     nodes.retain(|node| !local.host.sickness(*node).is_some_and(Sickness::stops_metadata));
-    let others =
-        join_all(nodes.into_iter().map(|node| send(local, node, PeerCall::AwaitApplied(index))));
+    let others = join_all(
+        nodes
+            .into_iter()
+            .map(|node| send_unless_frozen(local, node, PeerCall::AwaitApplied(index))),
+    );
     let all = futures::future::join(others, local.metadata().wait_for(index));
     drop(tokio::time::timeout(limits::APPLIED_WAIT, all).await);
+}
+
+/// Like [`send`], but gives up as soon as the node is frozen.
+#[boxed]
+async fn send_unless_frozen(
+    local: &ServingNode,
+    node: NodeId,
+    call: PeerCall,
+) -> Result<Answer, Failure> {
+    tokio::select! {
+        biased;
+        answer = send(local, node, call) => answer,
+        () = local.host.until_frozen(node) => Err(Failure::UnknownOutcome),
+    }
 }
 
 /// Sends a call to another node once.

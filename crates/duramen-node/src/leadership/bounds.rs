@@ -129,7 +129,8 @@ async fn ask_node(local: &LocalNode, node: NodeId, questions: &Questions) -> Vec
         // The client should not wait here, but ask another node.
         return Vec::new();
     }
-    if local.host.is_node_down_for(node, limits::BOUNDS_TIMEOUT) {
+    if local.host.is_node_frozen(node) || local.host.is_node_down_for(node, limits::BOUNDS_TIMEOUT)
+    {
         // A frozen node would delay the answers about all other partitions.
         return Vec::new();
     }

@@ -28,6 +28,19 @@ impl RaftHost {
         2 * others.iter().filter(|node| self.links.answers(**node)).count() < others.len()
     }
 
+    /// Whether another node keeps its link, but has answered nothing for about an election.
+    #[must_use]
+    pub fn is_node_frozen(&self, node: NodeId) -> bool {
+        self.links.silent_for(node) >= limits::FROZEN_AFTER + self.links.patience()
+    }
+
+    /// Waits until [`Self::is_node_frozen`] holds.
+    pub async fn until_frozen(&self, node: NodeId) {
+        while !self.is_node_frozen(node) {
+            tokio::time::sleep(limits::HEALTH_INTERVAL).await;
+        }
+    }
+
     /// Whether another node answers, and is known to follow the metadata.
     #[must_use]
     pub fn has_informed_peer(&self) -> bool {

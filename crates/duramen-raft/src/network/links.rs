@@ -10,6 +10,7 @@ use duramen_env::panics::poisoned;
 use duramen_proto::internal as pb;
 use duramen_types::{FeatureLevel, NodeId, Timestamp};
 use tokio::sync::{Notify, oneshot};
+use tokio::time::Instant;
 
 use super::handshake::NodeIdentity;
 use super::link::Link;
@@ -37,8 +38,8 @@ struct Peer {
     address: String,
     urgent: Arc<Link>,
     bulk: Arc<Link>,
-    /// Whether it has stopped answering beats.
-    is_silent: bool,
+    /// When it was found to have stopped answering beats.
+    silent_since: Option<Instant>,
 }
 
 impl Links {
@@ -108,7 +109,7 @@ impl Links {
             address: address.to_owned(),
             urgent: link(pb::LinkClass::Urgent),
             bulk: link(pb::LinkClass::Bulk),
-            is_silent: false,
+            silent_since: None,
         };
         peers.insert(node, peer);
         self.divide_memory(&peers);
@@ -158,13 +159,19 @@ impl Links {
 
     /// Whether a node's link is up and it answers beats. A frozen node keeps its link for a while.
     pub(crate) fn answers(&self, node: NodeId) -> bool {
-        let answers = |peer: &Peer| peer.urgent.is_up() && !peer.is_silent;
+        let answers = |peer: &Peer| peer.urgent.is_up() && peer.silent_since.is_none();
         node == self.local.node || self.lock().get(&node).is_some_and(answers)
+    }
+
+    /// For how long a node has been silent; zero if it answers beats or has no link.
+    pub(crate) fn silent_for(&self, node: NodeId) -> Duration {
+        let since = self.lock().get(&node).and_then(|peer| peer.silent_since);
+        since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     pub(crate) fn set_silent(&self, node: NodeId, is_silent: bool) {
         if let Some(peer) = self.lock().get_mut(&node) {
-            peer.is_silent = is_silent;
+            peer.silent_since = is_silent.then(|| peer.silent_since.unwrap_or_else(Instant::now));
         }
     }
 
