@@ -124,6 +124,20 @@ def test_only_a_change_has_an_unknown_outcome(tmp_path, path, body, code):
         assert answer.json()["error"] == code
 
 
+def test_change_that_reaches_no_leader_has_a_known_outcome(tmp_path):
+    with Servers(tmp_path, 3) as servers:
+        servers.start(servers.ids, "off")
+        leader = servers.json("cluster describe", login="")["controller"]
+        asked, *killed = sorted(servers.ids, key=lambda node: node == leader)
+        for node in killed:
+            servers.processes[node].kill()
+            servers.processes[node].wait()
+        # The node must have seen its connections close.
+        wait_for(lambda: servers.page(asked, "/v1/cluster", tls=False)[1].count('"alive":true') == 1)
+        answer = requests.post(f"http://{HOST}:{servers.port(asked, HTTP)}/v1/topics", json={"name": "new"}, timeout=PATIENCE)
+        assert answer.json()["error"] == "UNAVAILABLE"
+
+
 def test_lists_name_the_leaders_of_partitions_on_other_nodes(tmp_path):
     with Servers(tmp_path, 3) as servers:
         servers.start(servers.ids, "off")

@@ -82,6 +82,12 @@ impl ChannelError {
             std::iter::successors(std::error::Error::source(status), |error| error.source());
         causes.find_map(|error| error.downcast_ref())
     }
+
+    /// Whether a call has failed before it could reach the server.
+    #[must_use]
+    pub fn is_unsent(status: &tonic::Status) -> bool {
+        !matches!(Self::of(status), Some(Self::Lost { .. }) | None)
+    }
 }
 
 /// An HTTP/2 connection that reconnects automatically. Clones share the connection. Use one channel

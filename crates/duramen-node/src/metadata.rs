@@ -16,6 +16,7 @@ use duramen_auth::Access;
 use duramen_boxed::boxed;
 use duramen_env::panics::poisoned;
 use duramen_metadata::{Command, Outcome, Refusal, State};
+use duramen_net::ChannelError;
 use duramen_proto::internal as pb;
 use duramen_proto::internal::peer_service_client::PeerServiceClient;
 use duramen_raft::{
@@ -399,6 +400,7 @@ impl MetadataWriter {
         };
         let result = match answer {
             Ok(response) => response.into_inner().result,
+            Err(status) if ChannelError::is_unsent(&status) => return Attempt::Elsewhere(None),
             Err(status) => return Attempt::Unknown(status.message().to_owned()),
         };
         self.leader.keep(channel);

@@ -39,11 +39,8 @@ pub async fn forward(
     let calling = client.forward(pb::ForwardRequest { cluster_id, call });
     match tokio::time::timeout(wait + limits::LEADER_CALL_TIMEOUT, calling).await {
         Ok(Ok(response)) => Ok(response.into_inner().result),
-        Ok(Err(status)) => match ChannelError::of(&status) {
-            Some(ChannelError::Lost { .. }) | None => Err(Unanswered::Lost),
-            Some(_not_sent) => Err(Unanswered::NotSent),
-        },
-        Err(_) => Err(Unanswered::Lost),
+        Ok(Err(status)) if ChannelError::is_unsent(&status) => Err(Unanswered::NotSent),
+        Ok(Err(_)) | Err(_) => Err(Unanswered::Lost),
     }
 }
 
