@@ -143,7 +143,8 @@ def test_lists_name_the_leaders_of_partitions_on_other_nodes(tmp_path):
         servers.start(servers.ids, "off")
         servers.run("topic create single --partitions 3 --replicas 1", login="")
         wait_for(lambda: {it["leader"] for it in servers.json("topic list", login="")[0]["partitions"]} == {1, 2, 3})
-        assert [it["leaders"] for it in servers.json("cluster describe", login="")["nodes"]] == [1, 1, 1]
+        wait_for(lambda: servers.page(1, "/v1/cluster", tls=False)[1].count('"leaders":1') == 3)
+        wait_for(lambda: [it["leaders"] for it in servers.json("cluster describe", login="")["nodes"]] == [1, 1, 1])
 
 
 def test_frozen_node_does_not_delay_the_list_of_topics(tmp_path):

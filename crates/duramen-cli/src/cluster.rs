@@ -10,17 +10,14 @@ use duramen_client::{
 };
 use duramen_command::connect::ClientArgs;
 use duramen_command::context::Context;
-use duramen_command::direct::DirectAdmin;
 use duramen_command::error::CliError;
 use duramen_command::{output, table};
 use duramen_report::objects::{ClusterJson, NodeJson};
 use duramen_types::plural;
-use futures::future::join_all;
 use indicatif::{DecimalBytes, HumanDuration};
 use serde::Serialize;
 
 use super::recover;
-use crate::limits;
 
 /// The feature level from which topics apply their limits of timestamps.
 const TIMESTAMP_LIMITS_LEVEL: u32 = 8;
@@ -115,32 +112,9 @@ async fn note_timestamp_limits(admin: &Admin) {
     }
 }
 
-/// Asks the nodes how many partitions they lead, because each knows only the leaders of its replicas.
-async fn count_leaders(context: &Context, cluster: &mut ClusterDescription) {
-    let asked = cluster.nodes.iter().find(|node| node.id == cluster.this_node);
-    if asked.is_some_and(|node| node.replicas >= cluster.partitions) {
-        return;
-    }
-    let alive = cluster.nodes.iter_mut().filter(|node| node.alive);
-    let counted = alive.map(|node| async move {
-        if let Some(leaders) = own_leaders(context, node).await {
-            node.leaders = leaders;
-        }
-    });
-    join_all(counted).await;
-}
-
-async fn own_leaders(context: &Context, node: &NodeDescription) -> Option<u32> {
-    let admin = DirectAdmin::new(context, &node.address, limits::DESCRIBE_LEADER).ok()?;
-    let listed = admin.describe_cluster().await.ok()?.nodes;
-    let own = listed.iter().find(|it| it.node.as_ref().is_some_and(|it| it.id == node.id.get()))?;
-    Some(own.leaders)
-}
-
 async fn describe(args: DescribeArgs, context: Context) -> Result<(), CliError> {
     let admin = args.client.connect(&context).await?.admin();
-    let mut cluster = admin.describe_cluster().await?;
-    count_leaders(&context, &mut cluster).await;
+    let cluster = admin.describe_cluster().await?;
     let health = admin.describe_health().await?;
     if context.json {
         return output::json(&cluster_json(cluster, &health));

@@ -58,7 +58,13 @@ fn coarse_ms(time: Duration) -> u32 {
 
 impl Monitor {
     /// Handles a tick that was due at a time. Returns whether the node has just become sick.
-    pub(crate) fn tick(&mut self, due: Instant, groups: &RaftGroups, links: &Links) -> bool {
+    pub(crate) fn tick(
+        &mut self,
+        due: Instant,
+        groups: &RaftGroups,
+        links: &Links,
+        leaders: usize,
+    ) -> bool {
         let now = Instant::now();
         if now > due + limits::TICK {
             self.past.delays.push_back((now, now - due));
@@ -68,7 +74,7 @@ impl Monitor {
         }
         self.past.checked_at = Some(now);
         let before = self.past.course.sickness;
-        let health = self.check(now, groups, links);
+        let health = self.check(now, groups, links, leaders);
         self.condition.send_if_modified(|condition| {
             let has_changed = condition.health != health;
             condition.health = health;
@@ -84,7 +90,13 @@ impl Monitor {
         sickness.is_some() && before.is_none()
     }
 
-    fn check(&mut self, now: Instant, groups: &RaftGroups, links: &Links) -> pb::NodeHealth {
+    fn check(
+        &mut self,
+        now: Instant,
+        groups: &RaftGroups,
+        links: &Links,
+        leaders: usize,
+    ) -> pb::NodeHealth {
         let (answering, silent): (Vec<_>, Vec<_>) =
             links.nodes().into_iter().partition(|node| links.answers(*node));
         let metadata = groups.get(GroupId::Metadata);
@@ -121,6 +133,7 @@ impl Monitor {
             has_metadata: metadata.is_some_and(|it| it.is_led_within(limits::MAJORITY_SILENCE_MAX)),
             unreachable: silent.into_iter().map(NodeId::get).collect(),
             backlogs: self.past.backlogs.clone(),
+            leaders: leaders as u64,
         }
     }
 

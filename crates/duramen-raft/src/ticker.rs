@@ -50,7 +50,8 @@ pub(crate) async fn run(groups: Arc<RaftGroups>, links: Arc<Links>, mut monitor:
         if is_beat {
             last_beat = due;
         }
-        if monitor.tick(due, &ticker.groups, &ticker.links) {
+        let leaders = ticker.led.len() - usize::from(ticker.led.contains(&GroupId::Metadata));
+        if monitor.tick(due, &ticker.groups, &ticker.links, leaders) {
             ticker.check_all(Instant::now());
         }
         ticker.tick(Instant::now(), is_beat);

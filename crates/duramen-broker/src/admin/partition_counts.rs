@@ -28,14 +28,27 @@ impl PartitionCounts {
     pub(crate) fn of(local: &ServingNode, state: &State) -> Self {
         let replicas = state.nodes().map(|node| (node.id, state.replicas_on(node.id).count()));
         let mut counts = Self { replicas: replicas.collect(), ..Self::default() };
+        let mut has_all = true;
         for topic in state.topics() {
             for (partition, placed) in topic.partitions() {
                 let id = TopicPartition { topic: topic.id, partition };
-                let Some(handle) = local.replicas.get(id) else { continue };
+                let Some(handle) = local.replicas.get(id) else {
+                    has_all = false;
+                    continue;
+                };
                 match handle.group.status().leader.and_then(|leader| placed.member(leader)) {
                     Some(leader) => *counts.leaders.entry(leader.node).or_default() += 1,
                     None => counts.leaderless += 1,
                 }
+            }
+        }
+        if has_all {
+            return counts;
+        }
+        // Only a replica knows its leader.
+        for node in state.nodes() {
+            if let Some(leaders) = local.host.reported_leaders(node.id) {
+                counts.leaders.insert(node.id, leaders);
             }
         }
         counts

@@ -1064,6 +1064,9 @@ pub struct NodeHealth {
     pub unreachable: ::prost::alloc::vec::Vec<u64>,
     #[prost(message, repeated, tag = "7")]
     pub backlogs: ::prost::alloc::vec::Vec<Backlog>,
+    /// The number of partitions that it leads.
+    #[prost(uint64, tag = "8")]
+    pub leaders: u64,
 }
 /// An estimate of what a node has yet to copy from the reporting one.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -64,6 +64,15 @@ impl RaftHost {
             || self.copying(node).voter_bytes >= limits::CATCHING_UP_BYTES
     }
 
+    /// The number of partitions that another node leads, if it answers and reports that.
+    #[must_use]
+    pub fn reported_leaders(&self, node: NodeId) -> Option<usize> {
+        if !self.links.answers(node) {
+            return None;
+        }
+        self.links.health(node)?.leaders.try_into().ok()
+    }
+
     /// What a node has left to copy from the leaders that this node can reach.
     #[must_use]
     pub fn copying(&self, node: NodeId) -> Copying {
