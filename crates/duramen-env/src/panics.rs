@@ -82,9 +82,11 @@ mod tests {
     /// Set in the child process in which a test panics.
     const CHILD: &str = "DURAMEN_TEST_PANICS";
 
-    /// Runs the calling test again in a new process, which must end by SIGABRT. Returns `false` in
-    /// the new process.
-    fn process_aborts(test: &str) -> bool {
+    const SIGABRT: i32 = 6;
+
+    /// Runs the calling test again in a new process, which must end with this status. Returns `false`
+    /// in the new process.
+    fn process_ends_with(status: i32, test: &str) -> bool {
         if std::env::var_os(CHILD).is_some() {
             end_process_on_panic();
             return false;
@@ -93,13 +95,14 @@ mod tests {
         let test = format!("panics::tests::{test}");
         let ended = Command::new(program).args(["--exact", &test]).env(CHILD, "1").output();
         let ended = ended.unwrap();
-        assert_eq!(ended.status.signal(), Some(6), "{ended:?}");
+        assert_eq!(ended.status.signal().or(ended.status.code()), Some(status), "{ended:?}");
+        assert!(String::from_utf8_lossy(&ended.stdout).contains("running 1 test"));
         true
     }
 
     #[tokio::test]
     async fn panic_in_a_critical_task_ends_the_process() {
-        if !process_aborts("panic_in_a_critical_task_ends_the_process") {
+        if !process_ends_with(SIGABRT, "panic_in_a_critical_task_ends_the_process") {
             let guardian = Tasks::real().critical("guardian", async { panic!("on purpose") });
             assert_eq!(guardian.join().await, None::<()>, "unreachable");
         }
@@ -107,7 +110,7 @@ mod tests {
 
     #[tokio::test]
     async fn taking_a_lock_whose_holder_panicked_ends_the_process() {
-        if process_aborts("taking_a_lock_whose_holder_panicked_ends_the_process") {
+        if process_ends_with(SIGABRT, "taking_a_lock_whose_holder_panicked_ends_the_process") {
             return;
         }
         let shared = Arc::new(Mutex::new(0));
@@ -122,7 +125,9 @@ mod tests {
 
     #[tokio::test]
     async fn panic_in_the_task_of_a_request_ends_only_the_task() {
-        end_process_on_panic();
+        if process_ends_with(0, "panic_in_the_task_of_a_request_ends_only_the_task") {
+            return;
+        }
         let tasks = Tasks::real();
         let request = tasks.request("request", async { panic!("on purpose") });
         let ended: Result<Option<()>, _> = request.finished().await;

@@ -12,6 +12,15 @@ impl RebalanceListener for PanickingListener {
 
 #[tokio::test(start_paused = true)]
 async fn panic_in_a_listener_ends_only_the_listener() {
+    // The next setting must not reach other tests, so this one runs in a process of its own.
+    const CHILD: &str = "DURAMEN_TEST_PANICS";
+    if std::env::var_os(CHILD).is_none() {
+        let mut child = std::process::Command::new(std::env::current_exe().unwrap());
+        child.arg("panic_in_a_listener_ends_only_the_listener").env(CHILD, "1");
+        let ended = child.output().unwrap();
+        assert!(String::from_utf8_lossy(&ended.stdout).contains(" 1 passed"), "{ended:?}");
+        return;
+    }
     // Otherwise, only a release build would abort.
     duramen_env::panics::end_process_on_panic();
     let fake = fake(1, &[0]).await;
