@@ -99,3 +99,23 @@ fn log_end(peer: SocketAddr, error: &Ended, warnings: &LogLimit) {
         tracing::warn!(%peer, %cause, omitted, "could not read the request of a Kafka client");
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn listener_closes_when_the_node_stops_although_the_process_stays() {
+        let env = Env::real();
+        let listener = env.net.listen("127.0.0.1:0").await.unwrap();
+        let broker = Arc::clone(&Context::starting().broker);
+        let exit = Box::pin(std::future::pending());
+        let mut serving =
+            serve(&env, listener.into(), Arc::clone(&broker), KafkaOptions::default(), exit);
+        tokio::time::timeout(Duration::from_secs(60), &mut serving).await.unwrap_err();
+        broker.stop();
+        tokio::time::timeout(Duration::from_secs(60), serving).await.unwrap();
+    }
+}

@@ -248,6 +248,18 @@ mod tests {
     }
 
     #[test]
+    fn lock_is_released_while_a_child_shares_its_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("lock");
+        let shared = File::create(&path).unwrap();
+        shared.lock().unwrap();
+        let lock = RealLock(shared.try_clone().unwrap());
+        RealDisk.lock(&path).unwrap_err();
+        drop(lock);
+        RealDisk.lock(&path).unwrap();
+    }
+
+    #[test]
     fn read_ahead_does_not_change_bytes() {
         let dir = tempfile::tempdir().unwrap();
         let file = RealDisk.open(&dir.path().join("f"), OpenMode::CreateNew).unwrap();
