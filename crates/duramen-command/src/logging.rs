@@ -8,6 +8,7 @@ use std::io::{self, IsTerminal, Write};
 use clap::ValueEnum;
 use duramen_report::escape;
 use serde::{Deserialize, Serialize};
+use tracing::level_filters::{LevelFilter, STATIC_MAX_LEVEL};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::MakeWriter;
@@ -42,7 +43,10 @@ pub struct LogOptions {
 pub fn init(options: &LogOptions, default: &str) -> Result<(), CliError> {
     let from_env = std::env::var(EnvFilter::DEFAULT_ENV).ok().filter(|text| !text.is_empty());
     let text = options.filter.clone().or(from_env).unwrap_or_else(|| default.to_owned());
-    let filter = EnvFilter::try_new(&text).map_err(|error| {
+    // For a level that is compiled out, the parser would print advice for programmers.
+    let available =
+        if STATIC_MAX_LEVEL == LevelFilter::INFO { up_to_info(&text) } else { text.clone() };
+    let filter = EnvFilter::try_new(&available).map_err(|error| {
         CliError::Usage(format!(
             "{text:?} is not a valid log filter ({error}); use a level such as info"
         ))
@@ -59,7 +63,22 @@ pub fn init(options: &LogOptions, default: &str) -> Result<(), CliError> {
             .with_writer(named(|| EscapedJson(io::stderr())))
             .try_init(),
     };
-    started.map_err(|error| CliError::Failed(format!("could not start logging: {error}")))
+    started.map_err(|error| CliError::Failed(format!("could not start logging: {error}")))?;
+    if available != text {
+        tracing::warn!("this build has no levels below info, so the log filter is {available}");
+    }
+    Ok(())
+}
+
+/// Replaces the levels `debug` and `trace` in a filter with `info`.
+fn up_to_info(filter: &str) -> String {
+    let mut directives = Vec::new();
+    for directive in filter.split(',') {
+        let (target, level) = directive.split_at(directive.rfind('=').map_or(0, |at| at + 1));
+        let is_missing = level.parse::<LevelFilter>().is_ok_and(|it| it > LevelFilter::INFO);
+        directives.push(if is_missing { format!("{target}info") } else { directive.to_owned() });
+    }
+    directives.join(",")
 }
 
 /// Names topics, except in the audit log, which must repeat a client's words exactly.
@@ -98,6 +117,14 @@ mod tests {
     use super::*;
 
     const NAME: &str = "a\nERROR \x1b[2J\u{9b}\u{202e}";
+
+    #[test]
+    fn levels_that_are_compiled_out_become_info() {
+        assert_eq!(
+            up_to_info("debug,h2=off,duramen=TRACE,debug=warn"),
+            "info,h2=off,duramen=info,debug=warn"
+        );
+    }
 
     #[test]
     fn event_is_one_line_without_hidden_characters() {
