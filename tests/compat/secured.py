@@ -14,6 +14,7 @@ import time
 from pathlib import Path
 
 import pytest
+from halves import PORTS
 
 PROGRAM = os.path.abspath(shutil.which(os.environ.get("DURAMEN", "duramen")) or "duramen")
 HOST = "127.0.0.1"
@@ -42,7 +43,7 @@ def size(variable):
 
 def free_ports(count):
     """Returns the first of some free ports. Outgoing connections use higher ones, and most Rust tests lower ones."""
-    first = random.randrange(20_000, 32_000)
+    first = random.choice(PORTS)
     try:
         for port in range(first, first + count):
             socket.create_server((HOST, port)).close()

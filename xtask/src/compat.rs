@@ -81,11 +81,12 @@ pub(crate) fn install_for_check(root: &Path) -> bool {
     suite(root, "python").is_some_and(|(mut install, _)| install.iter_mut().all(succeeds))
 }
 
-/// Runs the suite `python` with the program that the Rust tests have built. Its output is printed at
-/// the end, because those tests run at the same time.
-pub(crate) fn in_check(root: &Path) -> bool {
+/// Runs one half of the suite `python` with the program that the Rust tests have built. Its output is
+/// printed at the end, because the other tests run at the same time.
+pub(crate) fn in_check(root: &Path, half: &str) -> bool {
     suite(root, "python").is_some_and(|(_, mut test)| {
         test.env("DURAMEN", target_dir(root).join("debug/duramen-under-test"));
+        test.env("DURAMEN_HALF", half).args(["-p", "halves"]);
         // Without this, the tests of the console are skipped if a tool is missing.
         test.env("DURAMEN_REQUIRE_BROWSER", "1").args(["--timeout=600", "--durations=15"]);
         output(&mut test).inspect(|printed| say(printed)).is_some()

@@ -32,11 +32,14 @@ pub(crate) const CHECK: [Step; 4] = [
     RULES,
     Step("build and lints", Work::Together(&[&BUILD, &DOWNLOADS, &SIDE_LINTS])),
     // These start clusters with deadlines, so no compiler runs beside them.
-    Step("all tests", Work::Together(&[&[RUST_TESTS], &[CLIENT_TESTS]])),
+    Step("all tests", Work::Together(&[&[RUST_TESTS], &[FIRST_HALF], &[SECOND_HALF]])),
 ];
 
 const RUST_TESTS: Step = Step("tests", Work::Call(testing::without_examples));
-const CLIENT_TESTS: Step = Step("clients and console", Work::Call(compat::in_check));
+const FIRST_HALF: Step =
+    Step("clients and console, first half", Work::Call(|root| compat::in_check(root, "first")));
+const SECOND_HALF: Step =
+    Step("clients, second half", Work::Call(|root| compat::in_check(root, "second")));
 
 const DOWNLOADS: [Step; 5] = [
     Step("Python files", Work::Call(python::check)),
