@@ -56,10 +56,12 @@ fn prove(root: &Path, arguments: &[String]) -> Result<bool, String> {
 /// Returns the budget and the names.
 fn parse(arguments: &[String]) -> Result<(Duration, &[String]), String> {
     match arguments {
-        [option, minutes, names @ ..] if option == "--minutes" => match minutes.parse::<u16>() {
-            Ok(minutes) => Ok((Duration::from_mins(minutes.into()), names)),
-            Err(_) => Err(format!("--minutes is {minutes:?}, but must be from 0 to 65535")),
-        },
+        [option, minutes, names @ ..] | [names @ .., option, minutes] if option == "--minutes" => {
+            match minutes.parse::<u16>() {
+                Ok(minutes) => Ok((Duration::from_mins(minutes.into()), names)),
+                Err(_) => Err(format!("--minutes is {minutes:?}, but must be from 0 to 65535")),
+            }
+        }
         [option, ..] if option.starts_with('-') => Err(USAGE.into()),
         names => Ok((Duration::from_hours(1), names)),
     }
@@ -121,6 +123,7 @@ mod tests {
         };
         assert_eq!(parsed(""), Ok((3_600, 0)));
         assert_eq!(parsed("--minutes 2 sim chaos"), Ok((120, 2)));
+        assert_eq!(parsed("sim --minutes 2"), Ok((120, 1)));
         for wrong in ["--minutes", "--minutes -1", "--minutes 99999999999999999999", "--help"] {
             assert!(parsed(wrong).is_err(), "{wrong}");
         }
