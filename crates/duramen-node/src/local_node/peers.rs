@@ -91,8 +91,10 @@ impl LocalNode {
     /// Chooses the node to ask for a partition's leader. A sick one may not know it.
     pub fn best_informed(&self, nodes: impl Iterator<Item = NodeId>) -> Option<NodeId> {
         let others = nodes.filter(|node| *node != self.options.id);
-        others
-            .min_by_key(|node| (!self.host.is_node_up(*node), self.host.sickness(*node).is_some()))
+        others.min_by_key(|node| {
+            let is_away = !self.host.is_node_up(*node) || self.host.is_node_frozen(*node);
+            (is_away, self.host.sickness(*node).is_some())
+        })
     }
 
     /// Whether a node is up and has less free space than its reserve.
