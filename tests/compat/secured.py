@@ -18,7 +18,7 @@ from halves import PORTS
 
 PROGRAM = os.path.abspath(shutil.which(os.environ.get("DURAMEN", "duramen")) or "duramen")
 HOST = "127.0.0.1"
-GRPC, HTTP, KAFKA = 0, 1, 3
+GRPC, HTTP, PEER, KAFKA = range(4)
 PATIENCE = 60
 # A test may start this many nodes after the founders.
 ADDED_NODES = 2

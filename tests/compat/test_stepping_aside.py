@@ -13,7 +13,8 @@ import pika
 import pytest
 import requests
 from confluent_kafka import KafkaError, KafkaException, Producer
-from secured import GRPC, HOST, HTTP, KAFKA, PATIENCE, PROGRAM, Servers, wait_for
+from secured import GRPC, HOST, HTTP, KAFKA, PATIENCE, PEER, PROGRAM, Servers, wait_for
+from sick.network import Proxy
 
 
 def producer_at(servers, node):
@@ -23,6 +24,13 @@ def producer_at(servers, node):
 def call_sqs(port, action, **fields):
     headers = {"x-amz-target": f"AmazonSQS.{action}", "content-type": "application/x-amz-json-1.0"}
     return requests.post(f"http://{HOST}:{port}", json=fields, headers=headers, timeout=PATIENCE)
+
+
+def open_service_bus(port):
+    connection = socket.create_connection((HOST, port), PATIENCE)
+    opening = amqp1.described(amqp1.OPEN, amqp1.text("test"))
+    connection.sendall(b"AMQP\0\1\0\0" + struct.pack(">IBBH", 8 + len(opening), 2, 0, 0) + opening)
+    return connection
 
 
 def all_topics_at(servers, node, timeout=PATIENCE):
@@ -83,9 +91,7 @@ def test_node_without_a_majority_keeps_only_the_clients_that_it_can_serve(tmp_pa
         channel.basic_publish("", "jobs", b"cannot be requeued")
         wait_for(lambda: channel.basic_get("jobs")[0])
         wait_for(lambda: '"leader":1' in servers.page(1, "/v1/topics/single", tls=False)[1])
-        service_bus = socket.create_connection((HOST, amqp), PATIENCE)
-        opening = amqp1.described(amqp1.OPEN, amqp1.text("test"))
-        service_bus.sendall(b"AMQP\0\1\0\0" + struct.pack(">IBBH", 8 + len(opening), 2, 0, 0) + opening)
+        service_bus = open_service_bus(amqp)
         url = call_sqs(sqs, "CreateQueue", QueueName="tasks").json()["QueueUrl"]
         for node in 2, 3:
             servers.processes[node].kill()
@@ -107,6 +113,26 @@ def test_node_without_a_majority_keeps_only_the_clients_that_it_can_serve(tmp_pa
         routes = producer_at(servers, 1).list_topics("single", PATIENCE)
         assert set(routes.brokers) == {1, 2, 3}
         assert 1 in [it.leader for it in routes.topics["single"].partitions.values()]
+
+
+@pytest.mark.parametrize("protocol", ["amqp", "service bus"])
+def test_node_without_metadata_routes_nothing_by_its_old_rules(tmp_path, protocol):
+    with Servers(tmp_path, 3) as servers:
+        amqp = servers.port(4, GRPC)
+        proxy = Proxy((HOST, servers.port(4, PEER)), (HOST, servers.port(3, PEER)))
+        options = f"--amqp-listen {HOST}:{amqp} --advertise-peer {HOST}:{servers.port(4, PEER)}"
+        servers.start(servers.ids, "off", options=lambda node: options * (node == 3))
+        channel = pika.BlockingConnection(pika.ConnectionParameters(HOST, amqp)).channel()
+        channel.confirm_delivery()
+        channel.queue_declare("jobs", durable=True)
+        channel.queue_bind("jobs", "amq.fanout")
+        with open_service_bus(amqp) as service_bus, service_bus.makefile("rb") as frames, proxy.refusing():
+            wait_for(lambda: "stepped aside" in servers.page(3, "/v1/topics", tls=False)[1])
+            if protocol == "amqp":
+                with pytest.raises(pika.exceptions.AMQPConnectionError):
+                    channel.basic_publish("amq.fanout", "", b"would miss a new binding")
+            else:
+                assert b"metadata is outdated" in frames.read()
 
 
 @pytest.mark.parametrize(

@@ -87,7 +87,7 @@ async fn serve(
         biased;
         () = client.closing() => Ok(()),
         () = stopped(&mut stopping) => Err(Code::ConnectionForced.because("the node is stopping")),
-        reason = node.broker.until_cut_off() => Err(Code::ConnectionForced.because(reason)),
+        reason = node.broker.until_clients_should_move() => Err(Code::ConnectionForced.because(reason)),
         () = requests.must_close() => abort(stalled()),
         () = client.account.must_close() => abort(stalled()),
         failure = client.logged_out() => abort(failure),

@@ -31,6 +31,7 @@ impl Node {
         needs_fresh_metadata: bool,
         meter: &mut Meter<'_>,
     ) -> Result<Option<Vec<Route>>, Failure> {
+        self.broker.housekeeping().check_routes_are_current()?;
         let found = self.route(host, message, meter).await?;
         if needs_fresh_metadata && found.as_ref().is_none_or(Vec::is_empty) && !self.is_fresh() {
             self.refresh().await?;

@@ -170,16 +170,19 @@ impl Broker {
         self.gate.local().is_ok_and(|local| local.host.is_cut_off())
     }
 
-    /// Waits until this node is cut off, and returns a text for clients. Those that use one connection
-    /// for everything move to another node only if it is closed.
+    /// Waits until this node is cut off or misses changes of the metadata, and returns a text for clients.
+    /// Those that use one connection for everything move to another node only if it is closed.
     #[boxed]
-    pub async fn until_cut_off(&self) -> &'static str {
+    pub async fn until_clients_should_move(&self) -> &'static str {
         loop {
             if let Ok(local) = self.gate.local() {
                 local.metadata().until_stalled().await;
             }
             if self.is_cut_off() {
                 return CUT_OFF;
+            }
+            if self.gate.local().is_ok_and(|local| local.check_metadata_is_current().is_err()) {
+                return "this node has stepped aside, and its metadata is outdated";
             }
             tokio::time::sleep(crate::limits::CUT_OFF_INTERVAL).await;
         }

@@ -61,6 +61,14 @@ impl Housekeeping {
         Ok(read(&self.gate.local()?.metadata().state()))
     }
 
+    /// Checks that this node may choose the recipients of a message.
+    ///
+    /// # Errors
+    /// [`BrokerError::SteppedAside`] if other nodes may have confirmed routes that this one lacks.
+    pub fn check_routes_are_current(&self) -> Result<(), BrokerError> {
+        Ok(self.gate.local()?.check_metadata_is_current()?)
+    }
+
     /// Sets a label of the cluster.
     ///
     /// # Errors

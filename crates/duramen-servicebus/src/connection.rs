@@ -72,7 +72,7 @@ pub(crate) async fn serve(
     let ended = tokio::select! {
         biased;
         _ = stopping.wait_for(|stop| *stop) => Err(Condition::Forced.because("the node is stopping")),
-        reason = client.node.broker.until_cut_off() => Err(Condition::Forced.because(reason)),
+        reason = client.node.broker.until_clients_should_move() => Err(Condition::Forced.because(reason)),
         () = client.requests.must_close() => Err(stalled()),
         () = client.responses.must_close() => Err(stalled()),
         () = client.decoded.must_close() => Err(stalled()),

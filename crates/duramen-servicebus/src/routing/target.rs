@@ -59,6 +59,7 @@ impl<'a> Targets<'a> {
     pub(super) async fn first(&mut self, path: &str) -> Result<Arc<Target>, Failure> {
         let node = self.node;
         node.check_level()?;
+        node.broker.housekeeping().check_routes_are_current()?;
         let name = node.name_of(path);
         if path.is_empty() || path.contains("/$") || name.contains(SUBSCRIPTIONS) {
             return Err(
