@@ -55,6 +55,18 @@ enum Lag {
 }
 
 impl State {
+    fn rank(&mut self, replica: &Replica, start: LogIndex) -> Rank {
+        if replica.group == GroupId::Metadata {
+            return Rank::Urgent;
+        }
+        let keeps_up = match self.lag {
+            Lag::Unknown => false,
+            Lag::None => true,
+            Lag::Since(since) => since.elapsed() < limits::CATCH_UP_AFTER,
+        };
+        if keeps_up || self.is_needed(replica, start) { Rank::Live } else { Rank::CatchUp }
+    }
+
     /// Whether the leader's commits may depend on a follower that lacks the entries from `start` on.
     fn is_needed(&mut self, replica: &Replica, start: LogIndex) -> bool {
         let Progress { applied_end, leader_term, .. } = *replica.progress.borrow();
@@ -89,6 +101,12 @@ pub(crate) async fn read<F: Future<Output = io::Result<Vec<Entry>>>>(
         state.lag = Lag::Since(Instant::now());
     }
     Ok(entries)
+}
+
+/// Waits for the turn of one part of a snapshot.
+pub(super) async fn snapshot_turn(link: &Link, replica: &Replica) -> Turn {
+    let mut state = State::default();
+    link.window().turn_by(|| state.rank(replica, LogIndex::new(0))).await
 }
 
 impl Feed {
@@ -127,21 +145,21 @@ impl Feed {
             state.listed = None;
             state.listed = Some(self.link.backlogs().list(replica, self.follower, start));
         }
-        let turn = window.turn(rank).await;
+        let turn = window.turn_by(|| self.waiting_rank(replica, start)).await;
         lock(&self.state).waiting_at = None;
         (turn, limits::TURN_BYTES as u64)
     }
 
-    fn rank(&self, replica: &Replica, start: LogIndex) -> Rank {
-        if replica.group == GroupId::Metadata {
-            return Rank::Urgent;
+    fn waiting_rank(&self, replica: &Replica, start: LogIndex) -> Rank {
+        match self.rank(replica, start) {
+            Rank::Live if replica.log.bytes_from(start) <= limits::SMALL_MESSAGE_BYTES as u64 => {
+                Rank::Short
+            }
+            rank => rank,
         }
-        let mut state = lock(&self.state);
-        let keeps_up = match state.lag {
-            Lag::Unknown => false,
-            Lag::None => true,
-            Lag::Since(since) => since.elapsed() < limits::CATCH_UP_AFTER,
-        };
-        if keeps_up || state.is_needed(replica, start) { Rank::Live } else { Rank::CatchUp }
+    }
+
+    fn rank(&self, replica: &Replica, start: LogIndex) -> Rank {
+        lock(&self.state).rank(replica, start)
     }
 }

@@ -18,6 +18,8 @@ use crate::limits;
 pub(super) enum Rank {
     /// Never waits: the metadata, and requests without entries.
     Urgent,
+    /// Like `Live`, for a follower that lacks so little that it should not wait for large backlogs.
+    Short,
     /// Entries for a follower that keeps up, or that a majority needs.
     Live,
     /// Old entries and snapshots. They get what live writes leave, and at least one turn at a time.
@@ -45,6 +47,7 @@ struct State {
     /// The times of recent receipts, each with `received` before it.
     receipts: VecDeque<(Instant, u64)>,
     round_trip: Duration,
+    short: VecDeque<oneshot::Sender<Turn>>,
     live: VecDeque<oneshot::Sender<Turn>>,
     catch_up: VecDeque<oneshot::Sender<Turn>>,
 }
@@ -53,7 +56,7 @@ impl State {
     fn has_room(&self, rank: Rank) -> bool {
         match rank {
             Rank::Urgent => true,
-            Rank::Live => {
+            Rank::Short | Rank::Live => {
                 self.unanswered < self.unanswered_max && self.is_shorter(limits::LIVE_QUEUE)
             }
             Rank::CatchUp if self.catch_up_turns == 0 => true,
@@ -83,7 +86,11 @@ impl State {
     }
 
     fn waiting(&mut self, rank: Rank) -> &mut VecDeque<oneshot::Sender<Turn>> {
-        if rank == Rank::CatchUp { &mut self.catch_up } else { &mut self.live }
+        match rank {
+            Rank::Urgent | Rank::Short => &mut self.short,
+            Rank::Live => &mut self.live,
+            Rank::CatchUp => &mut self.catch_up,
+        }
     }
 
     fn grant(&mut self, window: &Arc<Window>, rank: Rank, bytes: usize) -> Turn {
@@ -119,6 +126,21 @@ impl Window {
         turn.await.expect("the window keeps its waiters")
     }
 
+    /// Waits for a turn, with a rank that may rise meanwhile.
+    pub(super) async fn turn_by(self: &Arc<Self>, mut rank: impl FnMut() -> Rank) -> Turn {
+        let mut current = rank();
+        if current == Rank::CatchUp {
+            let mut queued = std::pin::pin!(self.turn(current));
+            while current == Rank::CatchUp {
+                match tokio::time::timeout(limits::STREAM_CHECK_INTERVAL, &mut queued).await {
+                    Ok(turn) => return turn,
+                    Err(_) => current = rank(),
+                }
+            }
+        }
+        self.turn(current).await
+    }
+
     /// Limits the bytes without a response to an equal part of what some links share.
     pub(super) fn share(self: &Arc<Self>, bytes: usize, links: usize) {
         let part = (bytes / links).clamp(limits::TURN_BYTES, limits::LINK_BYTES_MAX);
@@ -146,7 +168,7 @@ impl Window {
         let mut granted = Vec::new();
         let mut state = lock(&self.0);
         change(&mut state);
-        for rank in [Rank::Live, Rank::CatchUp] {
+        for rank in [Rank::Short, Rank::Live, Rank::CatchUp] {
             while state.has_room(rank)
                 && let Some(waiter) = state.waiting(rank).pop_front()
             {

@@ -86,3 +86,49 @@ fn follower_at_half_the_written_rate_does_not_stop_retention() {
     }
     cluster.settle(PARTITION, &[1, 2, 3]);
 }
+
+/// Lets node 3 return behind a slow link. It lacks 1 MB in each of the returned groups, and some entries
+/// of `PARTITION`. Node 2 then dies.
+fn leave_only_a_returning_follower(cluster: &mut Cluster, entries: u64) -> Vec<GroupId> {
+    let topic = TopicId::from_bytes([8; 16]);
+    let id = |it| GroupId::Partition(TopicPartition { topic, partition: PartitionId::new(it) });
+    let groups: Vec<_> = (0..32).map(id).collect();
+    groups.iter().for_each(|id| cluster.form(*id, &[1, 2, 3]));
+    cluster.crash(3, None);
+    groups.iter().for_each(|id| write(cluster, 1, *id, 10));
+    write(cluster, 1, PARTITION, entries);
+    cluster.node(1).gate.set_route(address(3), Route::Slow { bytes_per_ms: 2_000 });
+    cluster.start(3);
+    cluster.pass(Duration::from_secs(2));
+    cluster.crash(2, None);
+    groups
+}
+
+/// Returns the bytes that node 3 gets until a small write to `PARTITION` is committed.
+fn sent_for_a_commit(cluster: &mut Cluster) -> u64 {
+    let before = cluster.node(1).gate.written(&address(3));
+    cluster.write(1);
+    cluster.node(1).gate.written(&address(3)) - before
+}
+
+#[test]
+fn follower_that_a_majority_comes_to_need_passes_the_backlog_of_idle_partitions() {
+    let mut cluster = Cluster::of_three(123);
+    leave_only_a_returning_follower(&mut cluster, 15);
+    let sent = sent_for_a_commit(&mut cluster);
+    assert!(sent < 8 << 20, "{sent}");
+}
+
+#[test]
+fn small_write_passes_the_backlog_of_partitions_that_also_wait_for_a_commit() {
+    let mut cluster = Cluster::of_three(124);
+    for id in leave_only_a_returning_follower(&mut cluster, 0) {
+        cluster.call(1, move |host| async move {
+            let group = host.group(id).unwrap();
+            drop(group.propose(batch(&[7], None), group.status().term).await.unwrap());
+        });
+    }
+    cluster.pass(Duration::from_secs(2));
+    let sent = sent_for_a_commit(&mut cluster);
+    assert!(sent < 8 << 20, "{sent}");
+}

@@ -10,10 +10,11 @@ use openraft::errors::{RPCError, Unreachable};
 use super::{GroupNetwork, accepted, failed, unreachable};
 use crate::limits;
 use crate::log_transfer::{LogPart, LogTransferError};
+use crate::network::feed::snapshot_turn;
 use crate::network::link::Link;
-use crate::network::window::{Rank, Turn};
+use crate::network::window::Turn;
 use crate::state_transfer::{StateId, StatePart, install_timeout};
-use crate::types::{GroupId, LogId, Snapshot, TypeConfig, Vote, end_of};
+use crate::types::{LogId, Snapshot, TypeConfig, Vote, end_of};
 use crate::wire;
 
 impl GroupNetwork {
@@ -38,7 +39,7 @@ impl GroupNetwork {
         }
         let mut turn = None;
         if file.state.len() > limits::SMALL_MESSAGE_BYTES {
-            turn = Some(self.wait_for_turn(&link).await);
+            turn = Some(snapshot_turn(&link, &self.replica).await);
         }
         let call = pb::raft_call::Call::Snapshot(pb::SnapshotCall {
             vote: Some(wire::vote_to_wire(&vote)),
@@ -54,11 +55,6 @@ impl GroupNetwork {
                 self.call_on(pb::LinkClass::Urgent, call, timeout).await
             }
         }
-    }
-
-    async fn wait_for_turn(&self, link: &Link) -> Turn {
-        let is_metadata = self.target.group == GroupId::Metadata;
-        link.window().turn(if is_metadata { Rank::Urgent } else { Rank::CatchUp }).await
     }
 
     /// Sends a call over the bulk link. It fails if the link makes no progress.
@@ -89,7 +85,7 @@ impl GroupNetwork {
             if wanted < end as u64 {
                 let part = StatePart { state: id, position: position as u64, data };
                 let call = pb::raft_call::Call::SnapshotPart(part.to_wire());
-                let turn = self.wait_for_turn(link).await;
+                let turn = snapshot_turn(link, &self.replica).await;
                 let reply = self.call_in_turn(link, call, turn).await?;
                 let pb::raft_reply::Reply::SnapshotPart(reply) = reply else {
                     return Err(unreachable("the replica sent an unexpected response"));
@@ -119,7 +115,7 @@ impl GroupNetwork {
         while next < Some(end_of(last)) {
             let _listed =
                 link.backlogs().list(&self.replica, self.target.to, next.unwrap_or_default());
-            let turn = self.wait_for_turn(link).await;
+            let turn = snapshot_turn(link, &self.replica).await;
             let replica = Arc::clone(&self.replica);
             let reading = move || LogPart::read(&replica, vote, last, next);
             let part = self.replica.env.tasks.blocking("log-part", reading).await;
