@@ -1,6 +1,8 @@
 """Checks that reading a topic through queues neither deletes its records nor fills the disks."""
 
 import json
+import os
+import signal
 import subprocess
 from contextlib import suppress
 from pathlib import Path
@@ -10,14 +12,20 @@ from confluent_kafka import Producer
 from conftest import Cluster
 from secured import PROGRAM
 from test_grpc import call, stubs  # noqa: F401
-from test_tier import COLD, RECORDS, consume, run, wait_for, write_cold
+from test_tier import COLD, RECORDS, TIERED, consume, fill_cold, run, wait_for, write_cold
 
 SMALL_SEGMENTS = "--config=segment.bytes=65536"
+SWITCH_OFF = "--yes", "--config=remote.storage.enable=false", "--config=remote.log.delete.on.disable=true"
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory, request):
-    started = Cluster(1, f"--tier={tmp_path_factory.mktemp('tier')}", "--tier-object-bytes=100000")
+def bucket(tmp_path_factory):
+    return tmp_path_factory.mktemp("tier")
+
+
+@pytest.fixture(scope="module")
+def cluster(bucket, request):
+    started = Cluster(1, f"--tier={bucket}", "--tier-object-bytes=100000")
     request.addfinalizer(started.stop)
     return started
 
@@ -43,13 +51,23 @@ def diagnose(cluster):
     return subprocess.run([PROGRAM, "doctor", "--all", "--servers", cluster.grpc], capture_output=True, text=True, check=False).stdout
 
 
+def log_start(cluster, topic):
+    return json.loads(run(cluster, "topic", "describe", topic, "--json"))["partitions"][0]["log_start_offset"]
+
+
+def empty_the_cache(cluster):
+    pid = cluster.nodes[1]["pid"]
+    os.kill(pid, signal.SIGKILL)
+    wait_for("a restart", lambda: cluster.nodes[1]["pid"] != pid and "checked 1 node" in diagnose(cluster))
+
+
 def await_retention(cluster, name):
     """Waits until retention has trimmed another topic twice, so that it has finished a pass over all."""
     probe = f"{name}-probe"
     run(cluster, "topic", "create", probe, SMALL_SEGMENTS, "--config=retention.bytes=0")
     for start in (0, 40):
         produce(cluster, probe, [value for _, value in RECORDS[:40]])
-        wait_for("a trim", lambda: json.loads(run(cluster, "topic", "describe", probe, "--json"))["partitions"][0]["log_start_offset"] > start)
+        wait_for("a trim", lambda: log_start(cluster, probe) > start)
 
 
 def test_queues_delete_nothing_of_a_tiered_topic(cluster, name):
@@ -98,3 +116,17 @@ def test_cold_backlog_is_not_written_to_the_disk(cluster, name, setting):
             stored += segment.read_bytes()
     assert stored
     assert [offset for offset, value in RECORDS[:COLD] if value.encode() in stored] == []
+
+
+def test_switching_off_copies_more_messages_than_a_tiered_topic_would(cluster, name):
+    run(cluster, "topic", "create", name, SMALL_SEGMENTS, *TIERED)
+    produce(cluster, name, ["x" * 900_000] * 100)
+    fill_cold(cluster, name)
+    run(cluster, "queue", "create", name, "--topic", name, "--set=start=earliest")
+    for _ in range(100):
+        work(cluster, name, 1, outcome="OUTCOME_REJECT")
+    run(cluster, "topic", "alter", name, *SWITCH_OFF)
+    wait_for("the end of the tier", lambda: log_start(cluster, name) >= 100)
+    assert "x" * 20 in run(cluster, "dlq", "show", name, f"{name}/0/99")
+    run(cluster, "queue", "delete", name, "--yes")
+    run(cluster, "topic", "delete", name, "--yes")

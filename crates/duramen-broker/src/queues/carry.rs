@@ -6,7 +6,7 @@ use duramen_metadata::Queue;
 use duramen_node::{MetadataError, OpenReplica};
 use duramen_queue::{Call, Carry, Ledgers, Reply};
 use duramen_raft::{DiskRoom, RaftGroup};
-use duramen_types::{FeatureLevel, LedgerId, Offset, Term, TopicPartition};
+use duramen_types::{FeatureLevel, LedgerId, Offset, Term, TopicId, TopicPartition};
 
 use super::Queues;
 use super::shared::ReplicaQueues;
@@ -55,7 +55,8 @@ impl LedQueues<'_> {
     pub(crate) async fn has_room_for_copies(&self) -> bool {
         let local = Arc::clone(self.local);
         let group = Arc::clone(&self.handle.group);
-        let checking = move || has_room_for_copies(&local, &group);
+        let topic = self.id.topic;
+        let checking = move || has_room_for_copies(&local, topic, &group);
         self.local.env.tasks.blocking("disk-space", checking).await
     }
 
@@ -96,12 +97,16 @@ impl LedQueues<'_> {
 }
 
 /// Whether the disks have room for further copies of records that the tier has. Blocks.
-pub(super) fn has_room_for_copies(local: &ServingNode, group: &RaftGroup) -> bool {
+pub(super) fn has_room_for_copies(local: &ServingNode, topic: TopicId, group: &RaftGroup) -> bool {
     let mut needed =
         local.options.disk_reserve_bytes.saturating_add(limits::TIER_COPY_HEADROOM_BYTES);
     // Below this level, a queue cannot open a cold message without a copy, so only the disk limits them.
     if local.metadata().level() >= FeatureLevel::FOURTEEN {
-        if group.with_ledgers(Ledgers::attached_bytes) >= limits::TIER_COPIES_BYTES_MAX {
+        // A tier that is switched off cannot keep the other messages.
+        let is_tiered =
+            local.metadata().state().topic_by_id(topic).is_some_and(|it| it.tier().is_some());
+        if is_tiered && group.with_ledgers(Ledgers::attached_bytes) >= limits::TIER_COPIES_BYTES_MAX
+        {
             return false;
         }
         // A trim waits until it frees twice the size of a partition's copies, and then writes them again.

@@ -169,7 +169,7 @@ impl Partition for View {
     }
 
     fn has_room_for_copies(&self) -> bool {
-        has_room_for_copies(&self.local, &self.group)
+        has_room_for_copies(&self.local, self.id.topic, &self.group)
     }
 
     fn find_cold(&self, time: Timestamp) -> Poll<Option<Offset>> {
