@@ -130,3 +130,26 @@ def test_switching_off_copies_more_messages_than_a_tiered_topic_would(cluster, n
     assert "x" * 20 in run(cluster, "dlq", "show", name, f"{name}/0/99")
     run(cluster, "queue", "delete", name, "--yes")
     run(cluster, "topic", "delete", name, "--yes")
+
+
+@pytest.mark.parametrize("repair", ["return the objects", "delete the record"])
+def test_message_without_a_copy_keeps_a_tier_that_is_switched_off(cluster, bucket, tmp_path, name, repair):
+    write_cold(cluster, name)
+    run(cluster, "queue", "create", name, "--topic", name, "--set=start=earliest")
+    work(cluster, name, 1, outcome="OUTCOME_REJECT")
+    (objects,) = bucket.glob("*/" + json.loads(run(cluster, "topic", "describe", name, "--json"))["id"])
+    oldest = min(objects.glob("0/0-*"))
+    moved = oldest.rename(tmp_path / "oldest")
+    empty_the_cache(cluster)
+    run(cluster, "topic", "alter", name, *SWITCH_OFF, "--config=retention.bytes=0", "--config=retention.hold.bytes=0")
+    produce(cluster, name, [value for _, value in RECORDS])
+    await_retention(cluster, name)
+    assert log_start(cluster, name) == 0
+    assert f"{name}/0: remote.storage.enable=false and retention, because the message at offset 0" in diagnose(cluster)
+    if repair == "return the objects":
+        moved.rename(oldest)
+    else:
+        run(cluster, "topic", "delete-records", name, "--before", "1", "--partition", "0", "--yes")
+    wait_for("a trim", lambda: log_start(cluster, name) > len(RECORDS))
+    if repair == "return the objects":
+        assert RECORDS[0][1][:20] in run(cluster, "dlq", "show", name, f"{name}/0/0")

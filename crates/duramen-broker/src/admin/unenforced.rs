@@ -7,6 +7,7 @@ use duramen_types::{TopicPartition, label};
 use crate::access::authorize::{Caller, Operation, Resource};
 use crate::access::serving_node::ServingNode;
 use crate::limits;
+use crate::queues::carry::holds_switch_off;
 use crate::tier::holding_message;
 
 /// The labels, and what their users call them.
@@ -64,6 +65,12 @@ fn describe_excess(local: &ServingNode, topic: &Topic, id: TopicPartition) -> Op
         return Some(format!(
             "retention, because a queue has not finished the message at offset {offset}; \
              see `duramen queue explain`"
+        ));
+    }
+    if let Some(offset) = holds_switch_off(local, id, &handle.group) {
+        return Some(format!(
+            "remote.storage.enable=false and retention, because the message at offset {offset} is \
+             only in the tier; check the store and the free space, or use `duramen topic delete-records`"
         ));
     }
     let config = topic.config();

@@ -119,6 +119,18 @@ pub(super) fn has_room_for_copies(local: &ServingNode, topic: TopicId, group: &R
         && local.env.disk.free_bytes(&local.options.dir).is_ok_and(|free| free >= needed)
 }
 
+/// Returns the first message that keeps the objects of a tier that is switched off.
+pub(crate) fn holds_switch_off(
+    local: &ServingNode,
+    id: TopicPartition,
+    group: &RaftGroup,
+) -> Option<Offset> {
+    let stored = group.tier()?.offsets();
+    let start = stored.start.max(local.first_offset(id));
+    let end = stored.end.min(group.local_start_offset());
+    group.with_ledgers(|it| it.first_set_aside(start..end))
+}
+
 /// Returns the offset before which open messages need no copy on the disks.
 pub(crate) fn uncopied_end(local: &ServingNode, uploaded_end: Offset) -> Offset {
     if local.metadata().level() >= FeatureLevel::FOURTEEN { uploaded_end } else { Offset::ZERO }

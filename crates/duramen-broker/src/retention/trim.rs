@@ -27,7 +27,9 @@ use crate::access::serving_node::ServingNode;
 use crate::deletion::{Confirmed, Deletion as _, Trim, confirm};
 use crate::error::BrokerError;
 use crate::queues::Queues;
-use crate::queues::carry::{CarryError, LedQueues, may_copy, queues_of, uncopied_end};
+use crate::queues::carry::{
+    CarryError, LedQueues, holds_switch_off, may_copy, queues_of, uncopied_end,
+};
 use crate::{limits, metrics};
 
 /// Why a trim that is due was not made.
@@ -144,6 +146,9 @@ fn plan(local: &ServingNode, id: TopicPartition, handle: Arc<OpenReplica>) -> Op
     if let Some(tier) = tier {
         let target = group.local_trim_target(local_expiry, tier.local_retention_bytes);
         bound = tiered::bound(group, bound, target.map(|it| it.index), first_offset, uploaded_end);
+    } else if holds_switch_off(local, id, group).is_some() {
+        // A gap after the objects would hide them from backups.
+        bound = tiered::bound(group, bound, None, first_offset, group.uploaded_end());
     }
     let bound = bound.or(group.is_ahead_of_time().then_some(LogIndex::ZERO))?;
     let trim = Trim { id, handle, config, tier, term, uploaded_end, bound };
