@@ -11,6 +11,7 @@ import pytest
 from confluent_kafka import Producer
 from conftest import Cluster
 from secured import PROGRAM
+from servicebus_helpers import bus_client
 from test_grpc import call, stubs  # noqa: F401
 from test_tier import COLD, RECORDS, TIERED, consume, fill_cold, run, wait_for, write_cold
 
@@ -153,3 +154,18 @@ def test_message_without_a_copy_keeps_a_tier_that_is_switched_off(cluster, bucke
     wait_for("a trim", lambda: log_start(cluster, name) > len(RECORDS))
     if repair == "return the objects":
         assert RECORDS[0][1][:20] in run(cluster, "dlq", "show", name, f"{name}/0/0")
+
+
+def test_service_bus_lists_all_sessions_of_a_cold_backlog(cluster):
+    run(cluster, "topic", "create", "visits", SMALL_SEGMENTS, *TIERED)
+    producer = Producer({"bootstrap.servers": cluster.kafka, "batch.num.messages": 1})
+    sessions = [f"guest-{it}" for it in range(10)]
+    for session in sessions:
+        producer.produce("visits", "x" * 900_000, session)
+    assert producer.flush(30) == 0
+    fill_cold(cluster, "visits")
+    run(cluster, "queue", "create", "visits", "--topic", "visits", "--set=start=earliest", "--set=sessions=on")
+    for _ in range(2):
+        with bus_client(cluster.nodes[1]["servicebus"]) as client:
+            assert sorted(client.list_queue_sessions("visits")) == sessions
+        empty_the_cache(cluster)

@@ -170,7 +170,7 @@ pub(crate) const ROOM_FOR_SESSION_MESSAGES: usize = PARTITION_OPEN_MESSAGES_MAX 
 pub const LOCKED_SESSIONS_MAX: usize = 10_000;
 
 /// Names of sessions in one reply.
-pub(crate) const LISTED_SESSIONS: usize = 1_000;
+pub const LISTED_SESSIONS: usize = 1_000;
 
 /// Size of all states of a queue, above which none grows. Retention copies them forward.
 pub(crate) const STATES_BYTES: u64 = 1 << 30;

@@ -160,9 +160,20 @@ impl Call<'_> {
             .filter(|it| *it < LAST_MILLIS - 86_400_000)
             .map(Timestamp::from_millis);
         let skip: usize = self.number("skip")?;
-        let mut names =
-            persist(|| self.queues().list_sessions(&self.user, entity.name(), since, skip)).await?;
-        names.truncate(self.number("top")?);
+        let top = self.number::<usize>("top")?.min(duramen_queue::limits::LISTED_SESSIONS);
+        // Clients take a short page for the last one.
+        let mut names = Vec::new();
+        while names.len() < top {
+            let from = skip.saturating_add(names.len());
+            let part =
+                persist(|| self.queues().list_sessions(&self.user, entity.name(), since, from))
+                    .await?;
+            if part.is_empty() {
+                break;
+            }
+            names.extend(part);
+        }
+        names.truncate(top);
         let next = i32::try_from(skip.saturating_add(names.len())).unwrap_or(i32::MAX);
         let names: Vec<_> =
             names.iter().map(|it| Value::from(&*String::from_utf8_lossy(it))).collect();
