@@ -93,6 +93,16 @@ def test_restore_starts_at_the_first_object_that_exists(tmp_path, lost, start, u
         assert node(f"consume events {position} --count {end - first}") == numbers(first, end)
 
 
+def test_restore_continues_after_the_only_object_although_it_is_damaged(tmp_path):
+    stored = make_tier(1)
+    stored[key(0, 1)] = bytes(len(stored[key(0, 1)]))
+    with node_with(tmp_path, stored) as (node, _):
+        restored = node.json(f"restore {SOURCE}")
+        assert [(it["start"], it["end"]) for it in restored["unreadable"]] == [(0, 1)]
+        node("produce events", ["1"])
+        assert node("consume events --offset 1 --count 1") == ["1"]
+
+
 def test_uploads_continue_after_the_old_cluster_has_deleted_all_adopted_objects(tmp_path):
     with node_with(tmp_path, make_tier(2), "--tier-interval 300ms") as (node, store):
         node(f"restore {SOURCE}")

@@ -84,6 +84,12 @@ impl Cold {
         lock(&self.0.as_ref()?.failures).recent()
     }
 
+    /// Checks that the store serves an object, even if it is damaged.
+    pub(crate) async fn check_served(&self, object: &Item) -> Result<(), TierError> {
+        let key = object.key();
+        requests::named(&key, self.cache()?.store.get(&key, 0..1)).await.map(drop)
+    }
+
     fn cache(&self) -> Result<&Arc<Cache>, TierError> {
         self.0.as_ref().ok_or(TierError::NoStore)
     }

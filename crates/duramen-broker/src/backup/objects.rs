@@ -4,7 +4,7 @@ use bytes::Bytes;
 use duramen_boxed::boxed;
 use duramen_metadata::TierConfig;
 use duramen_raft::tier::List;
-use duramen_types::{ClusterId, FeatureLevel, Offset};
+use duramen_types::{ClusterId, FeatureLevel};
 use tokio::time::timeout;
 
 use super::Backup;
@@ -76,21 +76,15 @@ pub(super) fn decode_foreign(local: &ServingNode, list: &[u8]) -> Result<List, B
     Ok(list)
 }
 
-/// Reads the last record of a list, or the first if the last is lost. Either shows that the node's
-/// store has the objects.
+/// Reads the last record of a list, or a byte of its oldest object if that fails. Either shows that the
+/// node's store has the objects.
 pub(super) async fn check_readable(log: &Log, list: &List) -> Result<(), TierError> {
-    if list.items.is_empty() {
-        return Ok(());
-    }
-    match read_at(log, list, list.end.saturating_sub(1)).await {
+    let Some(oldest) = &list.oldest else { return Ok(()) };
+    let reading = Box::pin(log.cold.load(list, list.end.saturating_sub(1), list.end));
+    match timeout(limits::TIER_READ_WAIT, reading).await.map_err(|_| TierError::Loading)? {
         Err(TierError::Store { .. } | TierError::Damaged { .. }) => {
-            read_at(log, list, list.offsets().start).await
+            log.cold.check_served(oldest).await
         }
-        result => result,
+        result => result.map(drop),
     }
-}
-
-async fn read_at(log: &Log, list: &List, offset: Offset) -> Result<(), TierError> {
-    let reading = Box::pin(log.cold.load(list, offset, offset.next()));
-    timeout(limits::TIER_READ_WAIT, reading).await.map_err(|_| TierError::Loading)?.map(drop)
 }

@@ -35,7 +35,7 @@ type Outcome = watch::Receiver<Option<Result<Part, TierError>>>;
 #[derive(Debug)]
 pub(super) struct Cache {
     tasks: Tasks,
-    store: Arc<dyn Store>,
+    pub(super) store: Arc<dyn Store>,
     bytes_max: u64,
     slots: Mutex<BTreeMap<Key, Slot>>,
     pub(super) failures: Mutex<Failures>,
