@@ -133,7 +133,7 @@ def test_switching_off_copies_more_messages_than_a_tiered_topic_would(cluster, n
     run(cluster, "topic", "delete", name, "--yes")
 
 
-@pytest.mark.parametrize("repair", ["return the objects", "delete the record"])
+@pytest.mark.parametrize("repair", ["return the objects", "delete the record", "switch on"])
 def test_message_without_a_copy_keeps_a_tier_that_is_switched_off(cluster, bucket, tmp_path, name, repair):
     write_cold(cluster, name)
     run(cluster, "queue", "create", name, "--topic", name, "--set=start=earliest")
@@ -147,6 +147,11 @@ def test_message_without_a_copy_keeps_a_tier_that_is_switched_off(cluster, bucke
     await_retention(cluster, name)
     assert log_start(cluster, name) == 0
     assert f"{name}/0: remote.storage.enable=false and retention, because the message at offset 0" in diagnose(cluster)
+    if repair == "switch on":
+        run(cluster, "topic", "alter", name, "--yes", "--config=remote.storage.enable=true", "--config=retention.bytes=-1")
+        moved.rename(oldest)
+        assert [value for _, value in consume(cluster, name)] == [value for _, value in RECORDS] * 2
+        return
     if repair == "return the objects":
         moved.rename(oldest)
     else:

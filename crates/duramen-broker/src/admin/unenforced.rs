@@ -70,7 +70,8 @@ fn describe_excess(local: &ServingNode, topic: &Topic, id: TopicPartition) -> Op
     if let Some(offset) = holds_switch_off(local, id, &handle.group) {
         return Some(format!(
             "remote.storage.enable=false and retention, because the message at offset {offset} is \
-             only in the tier; check the store and the free space, or use `duramen topic delete-records`"
+             only in the tier; repair the store, free some space, switch the tier on again, or use \
+             `duramen topic delete-records`"
         ));
     }
     let config = topic.config();
