@@ -126,6 +126,9 @@ pub const LINK_BYTES_MAX: usize = 32 << 20;
 /// Bytes of entries that a partition may send in one turn while others wait.
 pub const TURN_BYTES: usize = 512 << 10;
 
+/// Short reads that may pass a waiting longer one. Together, they send about as much as it does.
+pub const SHORT_TURNS_IN_A_ROW: usize = TURN_BYTES / SMALL_MESSAGE_BYTES;
+
 /// Live writes may fill a link with this many bytes, or with what it has carried in this time.
 pub const LIVE_QUEUE: (usize, Duration) = (4 << 20, Duration::from_millis(500));
 

@@ -42,6 +42,8 @@ struct State {
     unreceived: usize,
     catch_up_turns: usize,
     catch_up_reads: usize,
+    /// Short turns since the last live one.
+    short_turns: usize,
     /// All bytes with a receipt.
     received: u64,
     /// The times of recent receipts, each with `received` before it.
@@ -96,9 +98,14 @@ impl State {
     fn grant(&mut self, window: &Arc<Window>, rank: Rank, bytes: usize) -> Turn {
         self.unanswered += bytes;
         self.unreceived += bytes;
-        if rank == Rank::CatchUp {
-            self.catch_up_turns += 1;
-            self.catch_up_reads += 1;
+        match rank {
+            Rank::Urgent => {}
+            Rank::Short => self.short_turns += 1,
+            Rank::Live => self.short_turns = 0,
+            Rank::CatchUp => {
+                self.catch_up_turns += 1;
+                self.catch_up_reads += 1;
+            }
         }
         Turn { window: Arc::clone(window), rank, bytes, stage: Stage::Reading }
     }
@@ -168,7 +175,11 @@ impl Window {
         let mut granted = Vec::new();
         let mut state = lock(&self.0);
         change(&mut state);
-        for rank in [Rank::Short, Rank::Live, Rank::CatchUp] {
+        let mut order = [Rank::Short, Rank::Live, Rank::CatchUp];
+        if state.short_turns >= limits::SHORT_TURNS_IN_A_ROW {
+            order.swap(0, 1);
+        }
+        for rank in order {
             while state.has_room(rank)
                 && let Some(waiter) = state.waiting(rank).pop_front()
             {
@@ -334,6 +345,25 @@ mod tests {
             }
             assert_eq!(fill(&window, Rank::CatchUp).0.len(), expected);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn short_reads_pass_longer_ones_but_do_not_starve_them() {
+        let window = Arc::<Window>::default();
+        window.share(limits::TURN_BYTES, 1);
+        let mut current = window.turn(Rank::Live).await;
+        let mut long = Box::pin(window.turn(Rank::Live));
+        for _ in 0..limits::SHORT_TURNS_IN_A_ROW {
+            assert!((&mut long).now_or_never().is_none());
+            let mut short = Box::pin(window.turn(Rank::Short));
+            assert!((&mut short).now_or_never().is_none());
+            drop(current);
+            current = short.now_or_never().unwrap();
+        }
+        let mut short = Box::pin(window.turn(Rank::Short));
+        assert!((&mut short).now_or_never().is_none());
+        drop(current);
+        assert!(long.now_or_never().is_some());
     }
 
     #[tokio::test(start_paused = true)]
