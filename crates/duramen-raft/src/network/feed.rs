@@ -25,7 +25,7 @@ tokio::task_local! {
 /// Memory and bytes on the wire of an entry, besides its payload.
 const ENTRY_OVERHEAD_BYTES: usize = 96;
 
-/// The reads of one stream.
+/// The reads of one stream or snapshot.
 pub(super) struct Feed {
     link: Arc<Link>,
     follower: ReplicaId,
@@ -55,18 +55,6 @@ enum Lag {
 }
 
 impl State {
-    fn rank(&mut self, replica: &Replica, start: LogIndex) -> Rank {
-        if replica.group == GroupId::Metadata {
-            return Rank::Urgent;
-        }
-        let keeps_up = match self.lag {
-            Lag::Unknown => false,
-            Lag::None => true,
-            Lag::Since(since) => since.elapsed() < limits::CATCH_UP_AFTER,
-        };
-        if keeps_up || self.is_needed(replica, start) { Rank::Live } else { Rank::CatchUp }
-    }
-
     /// Whether the leader's commits may depend on a follower that lacks the entries from `start` on.
     fn is_needed(&mut self, replica: &Replica, start: LogIndex) -> bool {
         let Progress { applied_end, leader_term, .. } = *replica.progress.borrow();
@@ -103,12 +91,6 @@ pub(crate) async fn read<F: Future<Output = io::Result<Vec<Entry>>>>(
     Ok(entries)
 }
 
-/// Waits for the turn of one part of a snapshot.
-pub(super) async fn snapshot_turn(link: &Link, replica: &Replica) -> Turn {
-    let mut state = State::default();
-    link.window().turn_by(|| state.rank(replica, LogIndex::new(0))).await
-}
-
 impl Feed {
     pub(super) fn new(link: Arc<Link>, follower: ReplicaId) -> Arc<Self> {
         Arc::new(Self { link, follower, state: Mutex::default() })
@@ -128,6 +110,11 @@ impl Feed {
     /// The start of the read that waits for its turn, if there is one.
     pub(super) fn waiting_at(&self) -> Option<LogIndex> {
         lock(&self.state).waiting_at
+    }
+
+    /// Waits for the turn of one part of a snapshot.
+    pub(super) async fn snapshot_turn(&self, replica: &Replica) -> Turn {
+        self.link.window().turn_by(|| self.rank(replica, LogIndex::ZERO)).await
     }
 
     /// Returns a turn, and how many bytes may be read for it.
@@ -160,6 +147,15 @@ impl Feed {
     }
 
     fn rank(&self, replica: &Replica, start: LogIndex) -> Rank {
-        lock(&self.state).rank(replica, start)
+        if replica.group == GroupId::Metadata {
+            return Rank::Urgent;
+        }
+        let mut state = lock(&self.state);
+        let keeps_up = match state.lag {
+            Lag::Unknown => false,
+            Lag::None => true,
+            Lag::Since(since) => since.elapsed() < limits::CATCH_UP_AFTER,
+        };
+        if keeps_up || state.is_needed(replica, start) { Rank::Live } else { Rank::CatchUp }
     }
 }

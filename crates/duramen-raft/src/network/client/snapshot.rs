@@ -10,7 +10,7 @@ use openraft::errors::{RPCError, Unreachable};
 use super::{GroupNetwork, accepted, failed, unreachable};
 use crate::limits;
 use crate::log_transfer::{LogPart, LogTransferError};
-use crate::network::feed::snapshot_turn;
+use crate::network::feed::Feed;
 use crate::network::link::Link;
 use crate::network::window::Turn;
 use crate::state_transfer::{StateId, StatePart, install_timeout};
@@ -25,21 +25,25 @@ impl GroupNetwork {
         snapshot: Snapshot,
     ) -> Result<pb::raft_reply::Reply, RPCError<TypeConfig>> {
         let link = self.wait_for_link().await?;
+        let feed = Feed::new(Arc::clone(&link), self.target.to);
         let (meta, mut file) = (snapshot.meta, snapshot.snapshot);
         let mut sent = None;
         if let Some(last) = meta.last_log_id.filter(|_| file.keeps_records) {
-            self.send_records(&link, vote, last).await?;
+            self.send_records(&link, &feed, vote, last).await?;
         }
         let level = self.link(pb::LinkClass::Urgent)?.level().unwrap_or(FeatureLevel::BASE);
         if file.state.len() > whole_state_bytes(level) {
             let state = std::mem::take(&mut file.state);
             let bytes = state.len() as u64;
             let id = StateId { vote, last: meta.last_log_id, bytes };
-            sent = Some(pb::SentState { bytes, crc32: self.send_state(&link, id, &state).await? });
+            sent = Some(pb::SentState {
+                bytes,
+                crc32: self.send_state(&link, &feed, id, &state).await?,
+            });
         }
         let mut turn = None;
         if file.state.len() > limits::SMALL_MESSAGE_BYTES {
-            turn = Some(snapshot_turn(&link, &self.replica).await);
+            turn = Some(feed.snapshot_turn(&self.replica).await);
         }
         let call = pb::raft_call::Call::Snapshot(pb::SnapshotCall {
             vote: Some(wire::vote_to_wire(&vote)),
@@ -73,6 +77,7 @@ impl GroupNetwork {
     async fn send_state(
         &self,
         link: &Link,
+        feed: &Feed,
         id: StateId,
         state: &Bytes,
     ) -> Result<u32, RPCError<TypeConfig>> {
@@ -85,7 +90,7 @@ impl GroupNetwork {
             if wanted < end as u64 {
                 let part = StatePart { state: id, position: position as u64, data };
                 let call = pb::raft_call::Call::SnapshotPart(part.to_wire());
-                let turn = snapshot_turn(link, &self.replica).await;
+                let turn = feed.snapshot_turn(&self.replica).await;
                 let reply = self.call_in_turn(link, call, turn).await?;
                 let pb::raft_reply::Reply::SnapshotPart(reply) = reply else {
                     return Err(unreachable("the replica sent an unexpected response"));
@@ -108,6 +113,7 @@ impl GroupNetwork {
     async fn send_records(
         &self,
         link: &Link,
+        feed: &Feed,
         vote: Vote,
         last: LogId,
     ) -> Result<(), RPCError<TypeConfig>> {
@@ -115,7 +121,7 @@ impl GroupNetwork {
         while next < Some(end_of(last)) {
             let _listed =
                 link.backlogs().list(&self.replica, self.target.to, next.unwrap_or_default());
-            let turn = snapshot_turn(link, &self.replica).await;
+            let turn = feed.snapshot_turn(&self.replica).await;
             let replica = Arc::clone(&self.replica);
             let reading = move || LogPart::read(&replica, vote, last, next);
             let part = self.replica.env.tasks.blocking("log-part", reading).await;
