@@ -34,7 +34,7 @@ pub(crate) async fn route<F: Future<Output = Result<Answer, BrokerError>>>(
     loop {
         let result = match choose_node(local, id) {
             Some(node) if node == local.host.identity().node => here().await.map_err(Failure::from),
-            Some(node) if call.is_repeatable() => {
+            Some(node) if call.is_repeatable() && is_replicated(local, id) => {
                 send_unless_frozen(local, node, peer_call()).await
             }
             Some(node) => send(local, node, peer_call()).await,
@@ -77,6 +77,10 @@ pub(crate) async fn route<F: Future<Output = Result<Answer, BrokerError>>>(
     }
 }
 
+fn is_replicated(local: &ServingNode, id: TopicPartition) -> bool {
+    local.metadata().state().partition(id).is_some_and(|it| it.replicas.len() > 1)
+}
+
 /// Whether this node tells other nodes where calls and replies come from.
 pub(crate) fn sends_origins(local: &ServingNode) -> bool {
     !local.guard.is_off() && local.metadata().level() >= FeatureLevel::THREE
@@ -89,11 +93,8 @@ pub(crate) async fn await_applied(local: &ServingNode, index: MetadataIndex) {
     let mut nodes: Vec<NodeId> = local.metadata().state().nodes().map(|node| node.id).collect();
     nodes.retain(|node| can_ask && *node != own && local.host.is_node_up(*node));
     nodes.retain(|node| !local.host.sickness(*node).is_some_and(Sickness::stops_metadata));
-    let others = join_all(
-        nodes
-            .into_iter()
-            .map(|node| send_unless_frozen(local, node, PeerCall::AwaitApplied(index))),
-    );
+    let others =
+        join_all(nodes.into_iter().map(|node| send(local, node, PeerCall::AwaitApplied(index))));
     let all = futures::future::join(others, local.metadata().wait_for(index));
     drop(tokio::time::timeout(limits::APPLIED_WAIT, all).await);
 }
