@@ -83,7 +83,9 @@ pub(super) async fn check_readable(log: &Log, list: &List) -> Result<(), TierErr
     let reading = Box::pin(log.cold.load(list, list.end.saturating_sub(1), list.end));
     match timeout(limits::TIER_READ_WAIT, reading).await.map_err(|_| TierError::Loading)? {
         Err(TierError::Store { .. } | TierError::Damaged { .. }) => {
-            log.cold.check_served(oldest).await
+            timeout(limits::TIER_READ_WAIT, log.cold.check_served(oldest))
+                .await
+                .map_err(|_| TierError::Loading)?
         }
         result => result.map(drop),
     }
