@@ -159,22 +159,26 @@ impl Call<'_> {
             .ok()
             .filter(|it| *it < LAST_MILLIS - 86_400_000)
             .map(Timestamp::from_millis);
-        let skip: usize = self.number("skip")?;
+        let mut skip: usize = self.number("skip")?;
         let top = self.number::<usize>("top")?.min(duramen_queue::limits::LISTED_SESSIONS);
         // Clients take a short page for the last one.
         let mut names = Vec::new();
         while names.len() < top {
-            let from = skip.saturating_add(names.len());
             let part =
-                persist(|| self.queues().list_sessions(&self.user, entity.name(), since, from))
+                persist(|| self.queues().list_sessions(&self.user, entity.name(), since, skip))
                     .await?;
             if part.is_empty() {
                 break;
             }
-            names.extend(part);
+            for name in part.into_iter().take(top - names.len()) {
+                skip = skip.saturating_add(1);
+                // Sessions come and go between the calls.
+                if !names.contains(&name) {
+                    names.push(name);
+                }
+            }
         }
-        names.truncate(top);
-        let next = i32::try_from(skip.saturating_add(names.len())).unwrap_or(i32::MAX);
+        let next = i32::try_from(skip).unwrap_or(i32::MAX);
         let names: Vec<_> =
             names.iter().map(|it| Value::from(&*String::from_utf8_lossy(it))).collect();
         Ok((!names.is_empty())
