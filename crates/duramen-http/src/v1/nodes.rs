@@ -76,9 +76,11 @@ pub(super) async fn list(context: Context, _: Nothing, _: Nothing) -> Reply<Node
     let mut reports = context.ask_all(&Status {}).await?.answers;
     let ClusterJson { this_node, controller, nodes, .. } =
         cluster(context, Nothing {}, Nothing {}).await?;
-    let rows = nodes.into_iter().map(|node| {
+    let rows = nodes.into_iter().map(|mut node| {
         let found = reports.iter().position(|(id, _)| *id == node.node);
         let report = found.map(|at| reports.swap_remove(at).1);
+        // A node of an earlier release tells its number only when it is asked.
+        node.leaders = report.as_ref().map_or(node.leaders, |it| it.leaders.max(node.leaders));
         NodeRow { node, report }
     });
     Ok(NodeList { this_node, controller, nodes: rows.collect() })
