@@ -75,8 +75,12 @@ fn up_to_info(filter: &str) -> String {
     let mut directives = Vec::new();
     for directive in filter.split(',') {
         let (target, level) = directive.split_at(directive.rfind('=').map_or(0, |at| at + 1));
-        let is_missing = level.parse::<LevelFilter>().is_ok_and(|it| it > LevelFilter::INFO);
-        directives.push(if is_missing { format!("{target}info") } else { directive.to_owned() });
+        directives.push(match level.parse::<LevelFilter>() {
+            Ok(level) if level > LevelFilter::INFO => format!("{target}info"),
+            // A target alone stands for all levels.
+            Err(_) if target.is_empty() => format!("{directive}=info"),
+            _ => directive.to_owned(),
+        });
     }
     directives.join(",")
 }
@@ -121,8 +125,8 @@ mod tests {
     #[test]
     fn levels_that_are_compiled_out_become_info() {
         assert_eq!(
-            up_to_info("debug,h2=off,duramen=TRACE,debug=warn"),
-            "info,h2=off,duramen=info,debug=warn"
+            up_to_info("debug,h2=off,duramen=TRACE,debug=warn,audit"),
+            "info,h2=off,duramen=info,debug=warn,audit=info"
         );
     }
 
