@@ -65,8 +65,24 @@ impl PatternCost {
     pub fn of(text: &str) -> Result<Self, String> {
         let syntax = Parser::new().parse(text).map_err(|error| error.to_string())?;
         let Ok(class_steps) = ast::visit(&syntax, Classes::default());
-        Ok(Self { class_steps, byte_steps: 1 + states(&syntax) / STATES_PER_STEP })
+        let active = anchored_states(&syntax).unwrap_or_else(|| states(&syntax));
+        Ok(Self { class_steps, byte_steps: 1 + active / STATES_PER_STEP })
     }
+}
+
+/// Counts the states of a pattern like `^x-[a-z]{1,255}$`. Its repetition begins at a fixed place, so
+/// only one copy is active.
+fn anchored_states(syntax: &Ast) -> Option<usize> {
+    let Ast::Concat(all) = syntax else { return None };
+    let [Ast::Assertion(first), rest @ ..] = &all.asts[..] else { return None };
+    let is_character = |it: &Ast| {
+        matches!(it, Ast::Literal(_) | Ast::Dot(_) | Ast::ClassPerl(_) | Ast::ClassBracketed(_))
+    };
+    let others: Vec<_> =
+        rest.iter().filter(|it| !is_character(it) && !matches!(it, Ast::Assertion(_))).collect();
+    let [Ast::Repetition(only)] = others[..] else { return None };
+    (first.kind == ast::AssertionKind::StartLine && is_character(&only.ast))
+        .then_some(all.asts.len())
 }
 
 /// Counts the states that can be active together. The parser has limited the depth.
@@ -175,6 +191,15 @@ impl ast::Visitor for Classes {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn repetition_is_cheap_only_if_it_begins_at_a_fixed_place() {
+        let steps = |pattern| PatternCost::of(pattern).unwrap().byte_steps;
+        assert_eq!(steps("^x-[a-z0-9_]{1,255}$"), 1);
+        for pattern in ["a{1,255}$", "^.*a{1,255}", "(?m)^a{1,255}", "^(a|aa){1,255}"] {
+            assert!(steps(pattern) > 30, "{pattern}");
+        }
+    }
 
     #[test]
     fn each_pass_over_all_characters_is_counted() {
