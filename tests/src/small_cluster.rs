@@ -208,6 +208,7 @@ pub(crate) fn options(node: u64, disk_reserve_bytes: u64) -> StartOptions {
             balance_bytes_per_second: duramen_broker::limits::BALANCE_BYTES_PER_SECOND,
             files_max: usize::MAX,
             security: duramen_broker::SecurityOptions::default(),
+            scale: duramen_env::Scale::FULL,
             snapshot_entries: None,
             memory: duramen_broker::MemoryBudget::default(),
             journal_bytes: Some(256 << 10),

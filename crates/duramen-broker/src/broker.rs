@@ -48,7 +48,8 @@ impl Broker {
     ///
     /// # Errors
     /// Returns a [`NodeError`] if the node must not start.
-    pub fn open(env: &Env, options: StartOptions) -> Result<Arc<Self>, NodeError> {
+    pub fn open(env: &Env, mut options: StartOptions) -> Result<Arc<Self>, NodeError> {
+        options.node.memory = options.node.memory.at_scale(options.node.scale);
         let (gate, lock) = Gate::open(env, options.node.clone())?;
         Ok(Arc::new(Self {
             features: Arc::new(Features::new(&gate, &options)),

@@ -42,7 +42,7 @@ impl Features {
         let tier = options.tier.clone();
         let cold = Cold::new(&gate.env.tasks, tier.as_ref());
         let gate = || Arc::clone(gate);
-        let log = Arc::new(Log::new(gate(), cold.clone()));
+        let log = Arc::new(Log::new(gate(), cold.clone(), options.node.scale));
         let topics = Arc::new(Topics::new(gate(), options.tier.is_some()));
         let users = Arc::new(Users::new(gate()));
         let groups = Arc::new(Groups::new(gate(), options.groups));

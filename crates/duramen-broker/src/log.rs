@@ -17,6 +17,7 @@ pub(crate) mod traffic;
 
 use std::sync::Arc;
 
+use duramen_env::Scale;
 use duramen_raft::RaftGroup;
 
 use self::fetch::{DiskReads, ReadsAhead};
@@ -50,7 +51,7 @@ pub struct Log {
 }
 
 impl Log {
-    pub(crate) fn new(gate: Arc<Gate>, cold: Cold) -> Self {
+    pub(crate) fn new(gate: Arc<Gate>, cold: Cold, scale: Scale) -> Self {
         let slots = || ComputeSlots::new(gate.env.tasks.clone(), limits::OPENING_READS_MAX);
         Self {
             checks: Checks::new(gate.env.tasks.clone()),
@@ -62,7 +63,7 @@ impl Log {
             disk_reads: DiskReads::new(gate.env.tasks.clone()),
             reads_ahead: Arc::default(),
             idle_producers: IdleProducers::default(),
-            writes: NodeWrites::default(),
+            writes: NodeWrites::new(scale),
             gate,
         }
     }

@@ -17,6 +17,7 @@ pub mod planted;
 mod random;
 mod resolver;
 mod rope;
+mod scale;
 pub mod store;
 mod tasks;
 pub mod witness;
@@ -34,6 +35,7 @@ pub use net::{Connection, Listener, Net, NoNet, RealNet};
 pub use random::{Random, RealRandom, SeededRandom};
 pub use resolver::use_built_in_resolver;
 pub use rope::{Rope, UNCOPIED_BYTES_MIN};
+pub use scale::Scale;
 pub use tasks::{Boxed, SimDelays, TaskHandle, Tasks};
 
 use std::sync::Arc;

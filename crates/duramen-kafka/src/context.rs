@@ -105,6 +105,7 @@ impl Context {
                 balance_bytes_per_second: 0,
                 files_max: usize::MAX,
                 security: duramen_broker::SecurityOptions { mode, ..Default::default() },
+                scale: duramen_env::Scale::FULL,
                 snapshot_entries: None,
                 memory: duramen_broker::MemoryBudget::default(),
                 journal_bytes: None,

@@ -284,7 +284,13 @@ impl Lifecycle {
             boot_id: self.env.random.next_u64(),
             level: self.options.level,
         };
-        let host = RaftHost::open(&self.env, &self.options.dir, own, self.fail_stop.clone())?;
+        let host = RaftHost::open_at_scale(
+            &self.env,
+            &self.options.dir,
+            own,
+            self.fail_stop.clone(),
+            self.options.scale,
+        )?;
         let memory = self.options.memory;
         host.set_memory_limits(memory.logs(), memory.link_bytes());
         host.set_journal_bytes(self.options.journal_bytes.unwrap_or(memory.journal_bytes()));

@@ -3,6 +3,7 @@
 //! The shares are fixed, so no use can wait for memory that another one holds. What they leave is
 //! for the state of replicas and features, and for the allocator.
 
+use duramen_env::Scale;
 use duramen_log::{JOURNAL_BYTES, LogMemoryLimits};
 use duramen_net::MemoryLimits;
 use duramen_net::limits::{CLIENT_BYTES_MAX, CLIENT_BYTES_MIN, UNREAD_BYTES};
@@ -13,6 +14,7 @@ const MIB: usize = 1 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryBudget {
     bytes: usize,
+    scale: Scale,
 }
 
 impl Default for MemoryBudget {
@@ -31,7 +33,13 @@ impl MemoryBudget {
     /// Creates a budget of at least [`Self::BYTES_MIN`].
     #[must_use]
     pub fn new(bytes: usize) -> Self {
-        Self { bytes: bytes.max(Self::BYTES_MIN) }
+        Self { bytes: bytes.max(Self::BYTES_MIN), scale: Scale::FULL }
+    }
+
+    /// Shrinks the shares.
+    #[must_use]
+    pub const fn at_scale(self, scale: Scale) -> Self {
+        Self { scale, ..self }
     }
 
     /// The size of the whole budget.
@@ -43,7 +51,8 @@ impl MemoryBudget {
     /// Returns a share in whole MiB, given its sizes in the smallest and in the full budget.
     fn share(self, smallest: usize, full: usize) -> usize {
         let extra = self.bytes.min(Self::FULL_BYTES) - Self::BYTES_MIN;
-        smallest + (full - smallest) / MIB * extra / (Self::FULL_BYTES - Self::BYTES_MIN) * MIB
+        let growth = (full - smallest) / MIB * extra / (Self::FULL_BYTES - Self::BYTES_MIN) * MIB;
+        self.scale.size(smallest + growth)
     }
 
     /// The memory for the requests and responses of clients.
@@ -71,8 +80,8 @@ impl MemoryBudget {
             received_bytes: self.share(64 * MIB, 192 * MIB) as u64,
             cached_bytes: self.share(32 * MIB, 256 * MIB) as u64,
             // These two grow with the data, so they have no full size.
-            index_bytes: self.bytes as u64 / 64,
-            page_table_bytes: self.bytes as u64 / 64,
+            index_bytes: self.scale.length(self.bytes as u64 / 64),
+            page_table_bytes: self.scale.length(self.bytes as u64 / 64),
         }
     }
 

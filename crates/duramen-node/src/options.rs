@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use duramen_auth::{Mode, NameRules};
+use duramen_env::Scale;
 use duramen_metadata::ExternalAddresses;
 use duramen_net::{Acceptor, MemoryLimits};
 use duramen_types::{FeatureLevel, NodeId};
@@ -41,6 +42,8 @@ pub struct NodeOptions {
     pub balance_bytes_per_second: u64,
     /// The memory that the node may use.
     pub memory: MemoryBudget,
+    /// Shrinks the shares of that memory, and the thresholds at which the node changes its ways.
+    pub scale: Scale,
     /// Number of files that the process may open.
     pub files_max: usize,
     /// Entries after which the state of the metadata, or of an internal partition, is written as a

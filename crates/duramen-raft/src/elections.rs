@@ -10,6 +10,7 @@ use crate::group::{Candidacy, RaftGroup};
 use crate::limits;
 use crate::registry::RaftGroups;
 use crate::types::GroupId;
+use duramen_env::Scale;
 
 /// The order of waiting groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -103,15 +104,20 @@ impl Elections {
     }
 
     /// Starts queued elections until the limit is reached. Returns the groups that no longer wait.
-    pub(crate) fn advance(&mut self, groups: &RaftGroups, now: Instant) -> Vec<GroupId> {
+    pub(crate) fn advance(
+        &mut self,
+        groups: &RaftGroups,
+        scale: Scale,
+        now: Instant,
+    ) -> Vec<GroupId> {
         self.running.retain(|(group, started)| {
             now < *started + limits::ELECTION_TIMEOUT_MIN
                 && group.upgrade().is_some_and(|group| group.is_electing())
         });
         let mut taken = Vec::new();
-        while taken.len() < limits::VISITS_PER_TICK
+        while taken.len() < scale.count(limits::VISITS_PER_TICK)
             && let Some(first) = self.waiting.first_entry()
-            && self.running.len() < first.key().0.running_max()
+            && self.running.len() < scale.count(first.key().0.running_max())
         {
             let id = first.remove();
             taken.push(id);

@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use duramen_env::panics::{lock, poisoned};
-use duramen_env::{Env, TaskHandle};
+use duramen_env::{Env, Scale, TaskHandle};
 use duramen_log::{LogMemoryLimits, LogOptions};
 use duramen_partition::{Clocks, ClusterTime};
 use duramen_types::{FeatureLevel, NodeId, ReplicaId};
@@ -113,7 +113,21 @@ impl RaftHost {
         local: NodeIdentity,
         fail_stop: FailStop,
     ) -> Result<Arc<Self>, HostError> {
-        Self::open_with(env, dir, local, fail_stop, JournalUse::Open)
+        Self::open_at_scale(env, dir, local, fail_stop, Scale::FULL)
+    }
+
+    /// Like [`Self::open`], with limits of this scale.
+    ///
+    /// # Errors
+    /// The same as [`Self::open`].
+    pub fn open_at_scale(
+        env: &Env,
+        dir: &Path,
+        local: NodeIdentity,
+        fail_stop: FailStop,
+        scale: Scale,
+    ) -> Result<Arc<Self>, HostError> {
+        Self::open_with(env, dir, local, fail_stop, JournalUse::Open, scale)
     }
 
     fn open_with(
@@ -122,6 +136,7 @@ impl RaftHost {
         local: NodeIdentity,
         fail_stop: FailStop,
         journal: JournalUse,
+        scale: Scale,
     ) -> Result<Arc<Self>, HostError> {
         let partitions = dir.join(PARTITIONS);
         let prepared = env.disk.create_dir_all(&partitions).and_then(|()| env.disk.sync_dir(dir));
@@ -148,7 +163,7 @@ impl RaftHost {
         let journal = NodeJournal::open(parts, journal)?;
         let releasing = Arc::clone(&journal).release(fail_stop.clone());
         let groups = Arc::new(RaftGroups::default());
-        let links = Arc::new(Links::new(env, local));
+        let links = Arc::new(Links::new(env, local, scale));
         let copying = Arc::<CopyHistory>::default();
         let monitor = Monitor {
             own: local.node,
@@ -172,7 +187,7 @@ impl RaftHost {
             groups,
             hard_state,
             syncs: Arc::new(Semaphore::new(limits::SYNCS_IN_PARALLEL)),
-            upkeep: Arc::new(Semaphore::new(limits::UPKEEP_IN_PARALLEL)),
+            upkeep: Arc::new(Semaphore::new(scale.count(limits::UPKEEP_IN_PARALLEL))),
             condition,
             level,
             time: ClusterTime::new(Arc::clone(&env.clock)),

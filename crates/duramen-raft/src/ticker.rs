@@ -96,7 +96,7 @@ impl Ticker {
         if share < std::mem::replace(&mut self.tail_share, share) {
             self.awake.hurry(now);
         }
-        for id in self.elections.advance(&self.groups, now) {
+        for id in self.elections.advance(&self.groups, self.links.scale, now) {
             self.checks.add(id, now + limits::VISIT_INTERVAL);
         }
         if is_beat {
@@ -116,12 +116,13 @@ impl Ticker {
     }
 
     fn visit_due(&mut self, now: Instant) {
-        self.resignations = limits::RESIGNATIONS_PER_TICK;
-        self.heartbeats = limits::IDLE_HEARTBEATS_PER_TICK;
+        let scale = self.links.scale;
+        self.resignations = scale.count(limits::RESIGNATIONS_PER_TICK);
+        self.heartbeats = scale.count(limits::IDLE_HEARTBEATS_PER_TICK);
         if self.awake.is_due(GroupId::Metadata, now) {
             self.visit(GroupId::Metadata, now);
         }
-        for _ in 0..limits::VISITS_PER_TICK {
+        for _ in 0..scale.count(limits::VISITS_PER_TICK) {
             let retry = if self.heartbeats > 0 { self.retries.take_due(now) } else { None };
             let due = [self.awake.take_due(now), self.checks.take_due(now), retry];
             if due == [None; 3] {
@@ -133,8 +134,9 @@ impl Ticker {
 
     /// Takes all groups in turn. This notices a change that has marked no replica.
     fn check_some(&mut self, now: Instant) {
-        let ids = self.groups.ids(self.last_checked, limits::CHECKS_PER_BEAT);
-        self.last_checked = ids.last().copied().filter(|_| ids.len() == limits::CHECKS_PER_BEAT);
+        let checks = self.links.scale.count(limits::CHECKS_PER_BEAT);
+        let ids = self.groups.ids(self.last_checked, checks);
+        self.last_checked = ids.last().copied().filter(|_| ids.len() == checks);
         let hibernating = ids.into_iter().filter(|id| self.hibernating.contains(id));
         hibernating.for_each(|id| self.checks.add(id, now));
     }

@@ -140,6 +140,7 @@ impl Node {
                 balance_bytes_per_second: 0,
                 files_max: usize::MAX,
                 security: duramen_broker::SecurityOptions::default(),
+                scale: duramen_env::Scale::FULL,
                 snapshot_entries: Some(plan.snapshot_entries),
                 memory: duramen_broker::MemoryBudget::default(),
                 journal_bytes: Some(plan.journal_bytes),

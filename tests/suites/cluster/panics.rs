@@ -69,6 +69,7 @@ pub(super) async fn open(env: &Env, dir: &Path) -> Outcome<(Arc<Broker>, Arc<dyn
             disk_reserve_bytes: 0,
             balance_bytes_per_second: 0,
             security: duramen_broker::SecurityOptions::default(),
+            scale: duramen_env::Scale::FULL,
             snapshot_entries: None,
             memory: duramen_broker::MemoryBudget::default(),
             journal_bytes: None,

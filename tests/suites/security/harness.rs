@@ -158,6 +158,7 @@ async fn serve(
             disk_reserve_bytes: 0,
             balance_bytes_per_second: 0,
             security,
+            scale: duramen_env::Scale::FULL,
             snapshot_entries: None,
             memory: duramen_broker::MemoryBudget::default(),
             journal_bytes: None,

@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use duramen_env::{Env, TaskHandle, Tasks};
+use duramen_env::{Env, Scale, TaskHandle, Tasks};
 use duramen_log::LogMemory;
 use duramen_node::OpenReplica;
 use duramen_raft::{BatchId, BatchSummary, RaftGroup};
@@ -43,10 +43,16 @@ pub(crate) struct ProduceItem {
 }
 
 /// The pending writes of all partitions of a node.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct NodeWrites {
     bytes: Arc<AtomicUsize>,
     pace: Arc<Pace>,
+}
+
+impl NodeWrites {
+    pub(crate) fn new(scale: Scale) -> Self {
+        Self { bytes: Arc::default(), pace: Arc::new(Pace::new(scale)) }
+    }
 }
 
 /// Bytes that are waiting or in flight in one partition, and in all partitions of the node.

@@ -98,14 +98,19 @@ impl LedQueues<'_> {
 
 /// Whether the disks have room for further copies of records that the tier has. Blocks.
 pub(super) fn has_room_for_copies(local: &ServingNode, topic: TopicId, group: &RaftGroup) -> bool {
-    let mut needed =
-        local.options.disk_reserve_bytes.saturating_add(limits::TIER_COPY_HEADROOM_BYTES);
+    let scale = local.options.scale;
+    let mut needed = local
+        .options
+        .disk_reserve_bytes
+        .saturating_add(scale.length(limits::TIER_COPY_HEADROOM_BYTES));
     // Below this level, a queue cannot open a cold message without a copy, so only the disk limits them.
     if local.metadata().level() >= FeatureLevel::FOURTEEN {
         // A tier that is switched off cannot keep the other messages.
         let is_tiered =
             local.metadata().state().topic_by_id(topic).is_some_and(|it| it.tier().is_some());
-        if is_tiered && group.with_ledgers(Ledgers::attached_bytes) >= limits::TIER_COPIES_BYTES_MAX
+        if is_tiered
+            && group.with_ledgers(Ledgers::attached_bytes)
+                >= scale.length(limits::TIER_COPIES_BYTES_MAX)
         {
             return false;
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use duramen_env::Scale;
 use duramen_raft::{GroupId, SeenChanges};
 use duramen_types::TopicPartition;
 
@@ -27,11 +28,11 @@ impl Default for Scan {
 }
 
 /// Returns how many replicas a round takes in turn.
-fn share(replicas: usize, rounds: usize) -> usize {
-    if replicas <= limits::SCAN_ALL_REPLICAS {
+fn share(replicas: usize, rounds: usize, scale: Scale) -> usize {
+    if replicas <= scale.count(limits::SCAN_ALL_REPLICAS) {
         return replicas + 1;
     }
-    (replicas / rounds + 1).max(limits::SCAN_REPLICAS_MIN)
+    (replicas / rounds + 1).max(scale.count(limits::SCAN_REPLICAS_MIN))
 }
 
 impl Scan {
@@ -43,7 +44,7 @@ impl Scan {
     /// Returns the replicas that have changed since the last round, and the next share of all. On a
     /// node with few, that is all of them.
     pub fn next(&mut self, local: &LocalNode) -> Scanned {
-        let share = share(local.replicas.count(), self.rounds);
+        let share = share(local.replicas.count(), self.rounds, local.options.scale);
         let in_turn = local.replicas.after(self.last, share);
         self.last = in_turn.last().filter(|_| in_turn.len() == share).map(|(id, _)| *id);
         let changed = local.host.changed_groups(&mut self.seen).into_iter().filter_map(|group| {
@@ -62,10 +63,10 @@ mod tests {
     fn all_replicas_have_their_turn_within_the_rounds() {
         for replicas in [0, 1, 1_023, 1_024, 1_025, 16_383, 16_384, 20_000, 100_000] {
             for rounds in [limits::SCAN_ROUNDS_WATCHED, limits::SCAN_ROUNDS] {
-                assert!(share(replicas, rounds) * rounds > replicas, "{replicas}");
+                assert!(share(replicas, rounds, Scale::FULL) * rounds > replicas, "{replicas}");
             }
         }
-        assert!(share(1_024, limits::SCAN_ROUNDS) > 1_024);
-        assert_eq!(share(20_000, limits::SCAN_ROUNDS), 313);
+        assert!(share(1_024, limits::SCAN_ROUNDS, Scale::FULL) > 1_024);
+        assert_eq!(share(20_000, limits::SCAN_ROUNDS, Scale::FULL), 313);
     }
 }

@@ -262,7 +262,8 @@ async fn open_all(local: &LocalNode, services: &dyn Services, placed: &[Placed])
     let has_files = leave_without_files(local, &mut due);
     let replicas = local.replicas.count() + due.len();
     local.places.set_limit(files::connections_max(local.options.files_max, replicas)).await;
-    local.env.disk.file_pool().set_limit(files::pool_files(local.options.files_max, replicas));
+    let pool_files = files::pool_files(local.options.files_max, replicas);
+    local.env.disk.file_pool().set_limit(local.options.scale.count(pool_files));
     let opening = due.into_iter().map(|placed| open(local, services, placed));
     let opened = futures::stream::iter(opening).buffer_unordered(limits::OPENED_IN_PARALLEL);
     // A failure does not cancel the others, whose work on the disk would continue.

@@ -61,7 +61,7 @@ impl RaftHost {
     #[must_use]
     pub fn is_recovering(&self, node: NodeId) -> bool {
         self.links.health(node).is_some_and(|health| health.recovering)
-            || self.copying(node).voter_bytes >= limits::CATCHING_UP_BYTES
+            || self.copying(node).voter_bytes >= self.links.scale.length(limits::CATCHING_UP_BYTES)
     }
 
     /// The number of partitions that another node leads, if it answers and reports that.

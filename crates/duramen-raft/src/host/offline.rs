@@ -9,8 +9,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use duramen_env::Env;
 use duramen_env::panics::lock;
+use duramen_env::{Env, Scale};
 use duramen_log::{FrameKind, Journal, LogOptions, LogStart, NewFrame};
 use duramen_types::{LogIndex, MetadataIndex, Offset, ReplicaId, Term, Timestamp};
 use openraft::vote::leader_id_std::LeaderId;
@@ -93,9 +93,10 @@ impl RaftHost {
         fail_stop: FailStop,
     ) -> Result<(Arc<Self>, bool), HostError> {
         match Self::open(env, dir, local, fail_stop.clone()) {
-            Err(HostError::Journal(error)) if error.is_loss() => {
-                Ok((Self::open_with(env, dir, local, fail_stop, JournalUse::Salvage)?, true))
-            }
+            Err(HostError::Journal(error)) if error.is_loss() => Ok((
+                Self::open_with(env, dir, local, fail_stop, JournalUse::Salvage, Scale::FULL)?,
+                true,
+            )),
             opened => Ok((opened?, false)),
         }
     }

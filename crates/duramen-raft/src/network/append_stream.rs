@@ -196,8 +196,7 @@ where
     /// Returns the request, or one without entries that only succeeds if the follower has them all.
     fn offer_if_large(&mut self, request: Request) -> (Request, Turn) {
         let turn = self.feed.take_turn();
-        self.may_repeat &=
-            turn.rank() == Rank::CatchUp && turn.bytes() > limits::SMALL_MESSAGE_BYTES;
+        self.may_repeat &= turn.rank() == Rank::CatchUp && turn.bytes() > self.feed.small_bytes();
         if !self.may_repeat {
             return (request, turn);
         }

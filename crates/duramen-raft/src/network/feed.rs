@@ -112,6 +112,11 @@ impl Feed {
         lock(&self.state).waiting_at
     }
 
+    /// The size up to which a message is small.
+    pub(super) fn small_bytes(&self) -> usize {
+        self.link.scale().size(limits::SMALL_MESSAGE_BYTES)
+    }
+
     /// Waits for the turn of one part of a snapshot.
     pub(super) async fn snapshot_turn(&self, replica: &Replica) -> Turn {
         self.link.window().turn_by(|| self.rank(replica, LogIndex::ZERO)).await
@@ -124,7 +129,7 @@ impl Feed {
         if rank != Rank::CatchUp
             && let Some(turn) = window.try_turn(rank)
         {
-            return (turn, limits::APPEND_BYTES_MAX);
+            return (turn, self.link.scale().length(limits::APPEND_BYTES_MAX));
         }
         {
             let mut state = lock(&self.state);
@@ -134,14 +139,12 @@ impl Feed {
         }
         let turn = window.turn_by(|| self.waiting_rank(replica, start)).await;
         lock(&self.state).waiting_at = None;
-        (turn, limits::TURN_BYTES as u64)
+        (turn, self.link.scale().size(limits::TURN_BYTES) as u64)
     }
 
     fn waiting_rank(&self, replica: &Replica, start: LogIndex) -> Rank {
         match self.rank(replica, start) {
-            Rank::Live if replica.log.bytes_from(start) <= limits::SMALL_MESSAGE_BYTES as u64 => {
-                Rank::Short
-            }
+            Rank::Live if replica.log.bytes_from(start) <= self.small_bytes() as u64 => Rank::Short,
             rank => rank,
         }
     }

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use duramen_env::panics::lock;
-use duramen_env::{Env, TaskHandle};
+use duramen_env::{Env, Scale, TaskHandle};
 use duramen_net::Channel;
 use duramen_proto::internal as pb;
 use duramen_proto::internal::peer_frame::Frame;
@@ -81,6 +81,7 @@ struct Shared {
     stopping: AtomicBool,
     /// What the other node has last reported about itself.
     health: Mutex<Option<Arc<pb::NodeHealth>>>,
+    scale: Scale,
     window: Arc<Window>,
     backlogs: Arc<Backlogs>,
     next_id: AtomicU64,
@@ -109,6 +110,7 @@ impl Link {
         (to, address): (NodeId, &str),
         class: pb::LinkClass,
         connected: Arc<Notify>,
+        scale: Scale,
     ) -> Self {
         let (out, queue) = mpsc::channel(limits::LINK_QUEUE_FRAMES);
         let shared = Arc::new(Shared {
@@ -124,7 +126,8 @@ impl Link {
             short_of_space: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
             health: Mutex::default(),
-            window: Arc::default(),
+            window: Arc::new(Window::new(scale)),
+            scale,
             backlogs: Arc::default(),
             next_id: AtomicU64::new(1),
             waiting: Mutex::new(Waiting::default()),
@@ -136,6 +139,10 @@ impl Link {
             heartbeats: Semaphore::new(limits::HEARTBEATS_IN_FLIGHT_MAX),
             _task: task,
         }
+    }
+
+    pub(super) fn scale(&self) -> Scale {
+        self.shared.scale
     }
 
     pub(super) fn is_up(&self) -> bool {
@@ -351,7 +358,7 @@ impl Shared {
             waiting.since_receipt += turn.bytes();
         }
         let mut frame = None;
-        if waiting.since_receipt >= limits::RECEIPT_BYTES {
+        if waiting.since_receipt >= self.scale.size(limits::RECEIPT_BYTES) {
             let id = self.next_id();
             let bytes = std::mem::take(&mut waiting.since_receipt);
             waiting.receipts.insert(id, self.window.expect_receipt(bytes));

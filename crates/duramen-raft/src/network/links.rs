@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use duramen_env::Env;
 use duramen_env::panics::poisoned;
+use duramen_env::{Env, Scale};
 use duramen_proto::internal as pb;
 use duramen_types::{FeatureLevel, NodeId, Timestamp};
 use tokio::sync::{Notify, oneshot};
@@ -22,6 +22,7 @@ use crate::limits;
 pub(crate) struct Links {
     env: Env,
     local: NodeIdentity,
+    pub(crate) scale: Scale,
     peers: Mutex<BTreeMap<NodeId, Peer>>,
     /// Notified whenever a link comes up.
     pub(super) connected: Arc<Notify>,
@@ -43,11 +44,12 @@ struct Peer {
 }
 
 impl Links {
-    pub(crate) fn new(env: &Env, local: NodeIdentity) -> Self {
+    pub(crate) fn new(env: &Env, local: NodeIdentity, scale: Scale) -> Self {
         let (connected, is_crowded) = (Arc::default(), AtomicBool::new(false));
         Self {
             env: env.clone(),
             local,
+            scale,
             peers: Mutex::default(),
             connected,
             is_crowded,
@@ -71,7 +73,8 @@ impl Links {
 
     /// Records how many replicas of this node are awake.
     pub(crate) fn note_awake(&self, replicas: usize) {
-        self.is_crowded.store(replicas >= limits::CROWDED_REPLICAS, Ordering::Relaxed);
+        self.is_crowded
+            .store(replicas >= self.scale.count(limits::CROWDED_REPLICAS), Ordering::Relaxed);
     }
 
     pub(crate) fn is_crowded(&self) -> bool {
@@ -103,7 +106,14 @@ impl Links {
         }
         let link = |class| {
             let connected = Arc::clone(&self.connected);
-            Arc::new(Link::start(&self.env, self.local, (node, address), class, connected))
+            Arc::new(Link::start(
+                &self.env,
+                self.local,
+                (node, address),
+                class,
+                connected,
+                self.scale,
+            ))
         };
         let peer = Peer {
             address: address.to_owned(),

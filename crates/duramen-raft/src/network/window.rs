@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use duramen_env::Scale;
 use duramen_env::panics::lock;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -29,14 +30,9 @@ pub(super) enum Rank {
 /// The window of one link.
 pub(super) struct Window(Mutex<State>);
 
-impl Default for Window {
-    fn default() -> Self {
-        Self(Mutex::new(State { unanswered_max: limits::LINK_BYTES_MAX, ..State::default() }))
-    }
-}
-
 #[derive(Default)]
 struct State {
+    scale: Scale,
     unanswered: usize,
     unanswered_max: usize,
     unreceived: usize,
@@ -72,7 +68,7 @@ impl State {
 
     /// Whether the queue in the network is below a size, or below what has arrived within a time.
     fn is_shorter(&self, (bytes, time): (usize, Duration)) -> bool {
-        if self.unreceived < bytes {
+        if self.unreceived < self.scale.size(bytes) {
             return true;
         }
         match self.receipts.get(self.receipts_before(time)) {
@@ -95,7 +91,8 @@ impl State {
         }
     }
 
-    fn grant(&mut self, window: &Arc<Window>, rank: Rank, bytes: usize) -> Turn {
+    fn grant(&mut self, window: &Arc<Window>, rank: Rank) -> Turn {
+        let bytes = self.scale.size(limits::TURN_BYTES);
         self.unanswered += bytes;
         self.unreceived += bytes;
         match rank {
@@ -112,6 +109,11 @@ impl State {
 }
 
 impl Window {
+    pub(super) fn new(scale: Scale) -> Self {
+        let unanswered_max = scale.size(limits::LINK_BYTES_MAX);
+        Self(Mutex::new(State { scale, unanswered_max, ..State::default() }))
+    }
+
     /// Returns the turn of a request without entries.
     pub(super) fn empty_turn(self: &Arc<Self>) -> Turn {
         Turn { window: Arc::clone(self), rank: Rank::Urgent, bytes: 0, stage: Stage::Sent }
@@ -120,7 +122,7 @@ impl Window {
     /// Returns a turn if there is no need to wait.
     pub(super) fn try_turn(self: &Arc<Self>, rank: Rank) -> Option<Turn> {
         let mut state = lock(&self.0);
-        state.has_room(rank).then(|| state.grant(self, rank, limits::TURN_BYTES))
+        state.has_room(rank).then(|| state.grant(self, rank))
     }
 
     /// Waits for a turn.
@@ -150,8 +152,11 @@ impl Window {
 
     /// Limits the bytes without a response to an equal part of what some links share.
     pub(super) fn share(self: &Arc<Self>, bytes: usize, links: usize) {
-        let part = (bytes / links).clamp(limits::TURN_BYTES, limits::LINK_BYTES_MAX);
-        self.change(|state| state.unanswered_max = part);
+        self.change(|state| {
+            let least = state.scale.size(limits::TURN_BYTES);
+            state.unanswered_max =
+                (bytes / links).clamp(least, state.scale.size(limits::LINK_BYTES_MAX));
+        });
     }
 
     /// Sets the first estimate of a new connection's round trip.
@@ -184,7 +189,7 @@ impl Window {
                 && let Some(waiter) = state.waiting(rank).pop_front()
             {
                 if !waiter.is_closed() {
-                    granted.push((waiter, state.grant(self, rank, limits::TURN_BYTES)));
+                    granted.push((waiter, state.grant(self, rank)));
                 }
             }
         }
@@ -306,7 +311,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn follower_that_receives_but_never_answers_takes_limited_memory() {
-        let window = Arc::default();
+        let window = Arc::new(Window::new(Scale::FULL));
         let mut unanswered = Vec::new();
         for (rank, bytes) in
             [(Rank::CatchUp, limits::LINK_BYTES_MAX / 2), (Rank::Live, limits::LINK_BYTES_MAX)]
@@ -326,7 +331,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn links_to_many_nodes_take_no_more_than_their_share() {
         for (links, expected) in [(1, 32), (2, 32), (8, 8), (1_000, 1)] {
-            let window = Arc::<Window>::default();
+            let window = Arc::new(Window::new(Scale::FULL));
             window.share(64 * MIB, links);
             let turns: Vec<_> = (0..100).flat_map(|_| fill(&window, Rank::Live).0).collect();
             assert_eq!(turns.len(), expected);
@@ -336,7 +341,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn queue_in_the_network_follows_speed_and_distance() {
         for (round_trip_ms, arrival_ms, expected) in [(1, 5, 16), (1, 200, 1), (200, 200, 16)] {
-            let window = Arc::<Window>::default();
+            let window = Arc::new(Window::new(Scale::FULL));
             window.connected(Duration::from_millis(round_trip_ms));
             for _ in 0..20 {
                 let (_turns, receipts) = fill(&window, Rank::CatchUp);
@@ -349,7 +354,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn short_reads_pass_longer_ones_but_do_not_starve_them() {
-        let window = Arc::<Window>::default();
+        let window = Arc::new(Window::new(Scale::FULL));
         window.share(limits::TURN_BYTES, 1);
         let mut current = window.turn(Rank::Live).await;
         let mut long = Box::pin(window.turn(Rank::Live));
@@ -368,7 +373,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn live_writes_pass_those_that_catch_up_but_leave_them_one_turn() {
-        let window = Arc::default();
+        let window = Arc::new(Window::new(Scale::FULL));
         let (_live, mut receipts) = fill(&window, Rank::Live);
         let (old, old_receipt) = fill(&window, Rank::CatchUp);
         assert_eq!(old.len(), 1);

@@ -313,6 +313,7 @@ async fn open(
             balance_bytes_per_second: config.balance_bytes_per_second,
             memory: config.memory,
             files_max,
+            scale: duramen_env::Scale::FULL,
             snapshot_entries: None,
             journal_bytes: None,
             security,

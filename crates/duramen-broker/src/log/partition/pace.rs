@@ -6,6 +6,7 @@ use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::limits;
+use duramen_env::Scale;
 
 /// Shared by all partitions of a node.
 #[derive(Debug)]
@@ -15,16 +16,14 @@ pub(super) struct Pace {
     turns: Semaphore,
 }
 
-impl Default for Pace {
-    fn default() -> Self {
+impl Pace {
+    pub(super) fn new(scale: Scale) -> Self {
         Self {
-            entries: Arc::new(Semaphore::new(limits::BUSY_NODE_ENTRIES)),
-            turns: Semaphore::new(limits::BUSY_NODE_TURNS),
+            entries: Arc::new(Semaphore::new(scale.count(limits::BUSY_NODE_ENTRIES))),
+            turns: Semaphore::new(scale.count(limits::BUSY_NODE_TURNS)),
         }
     }
-}
 
-impl Pace {
     pub(super) fn is_busy(&self) -> bool {
         self.entries.available_permits() == 0 || self.turns.available_permits() == 0
     }
@@ -76,7 +75,7 @@ mod tests {
 
     #[tokio::test]
     async fn turns_pass_a_few_at_a_time_even_if_no_entry_commits() {
-        let pace = Pace::default();
+        let pace = Pace::new(Scale::FULL);
         let stuck: Vec<_> = std::iter::from_fn(|| pace.count_entry()).collect();
         let turns = limits::BUSY_NODE_TURNS;
         let mut waiting: Vec<_> = (0..3 * turns).map(|_| Box::pin(pace.wait_for_turn())).collect();

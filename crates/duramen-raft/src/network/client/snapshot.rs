@@ -32,7 +32,7 @@ impl GroupNetwork {
             self.send_records(&link, &feed, vote, last).await?;
         }
         let level = self.link(pb::LinkClass::Urgent)?.level().unwrap_or(FeatureLevel::BASE);
-        if file.state.len() > whole_state_bytes(level) {
+        if file.state.len() > link.scale().size(whole_state_bytes(level)) {
             let state = std::mem::take(&mut file.state);
             let bytes = state.len() as u64;
             let id = StateId { vote, last: meta.last_log_id, bytes };
@@ -42,7 +42,7 @@ impl GroupNetwork {
             });
         }
         let mut turn = None;
-        if file.state.len() > limits::SMALL_MESSAGE_BYTES {
+        if file.state.len() > feed.small_bytes() {
             turn = Some(feed.snapshot_turn(&self.replica).await);
         }
         let call = pb::raft_call::Call::Snapshot(pb::SnapshotCall {
@@ -84,7 +84,7 @@ impl GroupNetwork {
         let mut crc = crc32fast::Hasher::new();
         let (mut position, mut wanted) = (0, 0);
         while position < state.len() {
-            let end = state.len().min(position + limits::SNAPSHOT_PART_BYTES);
+            let end = state.len().min(position + link.scale().size(limits::SNAPSHOT_PART_BYTES));
             let data = state.slice(position..end);
             crc.update(&data);
             if wanted < end as u64 {
