@@ -15,6 +15,7 @@ mod net;
 pub mod panics;
 pub mod planted;
 mod random;
+pub mod rare;
 mod resolver;
 mod rope;
 mod scale;

@@ -11,6 +11,7 @@ use crate::limits;
 use crate::registry::RaftGroups;
 use crate::types::GroupId;
 use duramen_env::Scale;
+use duramen_env::rare::Rare;
 
 /// The order of waiting groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -128,6 +129,9 @@ impl Elections {
                 known.attempts = known.attempts.saturating_add(1);
                 self.running.push((Arc::downgrade(&group), now));
             }
+        }
+        if !self.waiting.is_empty() {
+            Rare::ElectionWaits.reach();
         }
         taken
     }

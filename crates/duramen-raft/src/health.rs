@@ -11,6 +11,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use duramen_env::rare::Rare;
 use duramen_proto::internal as pb;
 use duramen_types::NodeId;
 use tokio::sync::watch;
@@ -84,7 +85,10 @@ impl Monitor {
         metrics::health(sickness.is_some(), self.copying.of(self.own).unwrap_or_default().bytes);
         match sickness {
             _ if sickness == before => {}
-            Some(cause) => tracing::warn!("this node steps aside: {cause}"),
+            Some(cause) => {
+                Rare::NodeStepsAside.reach();
+                tracing::warn!("this node steps aside: {cause}");
+            }
             None => tracing::info!("this node is healthy again"),
         }
         sickness.is_some() && before.is_none()

@@ -1,6 +1,7 @@
 //! Descriptions of the cluster.
 
 use duramen_boxed::boxed;
+use duramen_env::rare::Rare;
 use duramen_metadata::{
     Command, Node, Outcome, Refusal, RemoveError, check_room, plan_finalize, plan_remove_node,
 };
@@ -144,6 +145,7 @@ impl Admin {
         };
         match local.writer.propose(&command).await? {
             (metadata_index, Outcome::LevelFinalized { level }) => {
+                Rare::LevelIsRaised.reach();
                 tracing::info!(%level, %previous, "the cluster's feature level was raised");
                 end_position_ids(local).await?;
                 Ok(Finalized { level, previous, metadata_index })

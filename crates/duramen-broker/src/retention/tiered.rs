@@ -1,6 +1,7 @@
 //! How far the log of a tiered partition may be trimmed.
 
 use duramen_env::planted::{Planted, is_planted};
+use duramen_env::rare::Rare;
 use duramen_log::SegmentInfo;
 use duramen_raft::RaftGroup;
 use duramen_types::{LogIndex, Offset};
@@ -21,6 +22,7 @@ pub(super) fn bound(
     let segments = group.segments();
     let uploaded = before(&segments, any, uploaded_end);
     let Some(total) = total.filter(|total| Some(*total) > uploaded) else { return uploaded };
+    Rare::RetentionPassesUploads.reach();
     // Later records exceed the total retention, so it keeps no object either.
     uploaded.max(before(&segments, total, first_needed(group, first_offset)))
 }

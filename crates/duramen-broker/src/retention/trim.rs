@@ -12,6 +12,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use duramen_env::rare::Rare;
 use duramen_log::SegmentInfo;
 use duramen_metadata::TierConfig;
 use duramen_node::{OpenReplica, Scan, with_causes};
@@ -229,6 +230,7 @@ async fn execute(
     let id = trim.id;
     if let Some(target) = local_trim(local, trim) {
         tracing::info!(partition = %id, bytes = target.bytes, "trimming the log of this replica");
+        Rare::ReplicaTrimsAlone.reach();
         trim.apply_locally(target);
     }
     let Some((QueueTrim { target, carry }, term)) = replicated_trim(local, trim) else {
@@ -247,6 +249,7 @@ async fn execute(
     }
     trim.commit(target, term).await.map_err(TrimError::Commit)?;
     if target.bytes == 0 {
+        Rare::AppendTimeIsCorrected.reach();
         tracing::info!(partition = %id, "corrected an append time that was in the future");
     } else {
         tracing::info!(partition = %id, bytes = target.bytes, "retention trims the log");

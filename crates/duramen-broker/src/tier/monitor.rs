@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
 use duramen_env::panics::lock;
+use duramen_env::rare::Rare;
 use duramen_env::store::StoreError;
 use duramen_metadata::TierConfig;
 use duramen_node::{Scan, Scanned, hand_over};
@@ -147,6 +148,7 @@ impl<'a> Monitor<'a> {
                     successors.insert(*node);
                 }
             }
+            Rare::StoreIsGivenUp.reach();
             self.hand_over(&successors).await;
         }
     }

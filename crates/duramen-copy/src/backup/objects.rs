@@ -8,6 +8,7 @@ use duramen_broker::{remaining_tier, verify_tier};
 use duramen_client::{Client, ErrorCode, Offset};
 use duramen_command::error::CliError;
 use duramen_env::Tasks;
+use duramen_env::rare::Rare;
 use duramen_env::store::Store;
 use duramen_metadata::TierConfig;
 use duramen_store::Location;
@@ -89,6 +90,7 @@ pub(super) async fn skip_gone(
                  objects are gone; groups and queues that are behind it continue there",
                 saved.start
             ));
+            Rare::RestoreSkipsObjects.reach();
             missing.gone.push(range(saved.start, start));
             saved.start = start;
             // A consumer whose offset is out of range may skip to the end.

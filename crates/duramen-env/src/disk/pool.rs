@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, Weak};
 
 use super::DiskFile;
 use crate::panics::lock;
+use crate::rare::Rare;
 
 /// Closes the files that were opened first when there are too many. A file is never closed while a
 /// caller holds it, so hold it from a write until its sync: the kernel may forget the error of a
@@ -60,6 +61,7 @@ impl FilePool {
             let Some(oldest) = listed.pop_front().and_then(|slot| slot.upgrade()) else { continue };
             match oldest.try_lock() {
                 Ok(mut slot) if slot.file.as_ref().is_none_or(|it| Arc::strong_count(it) == 1) => {
+                    Rare::PoolClosesFile.reach();
                     closed.push(std::mem::take(&mut *slot));
                 }
                 _ => listed.push_back(Arc::downgrade(&oldest)),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use duramen_env::Scale;
+use duramen_env::rare::Rare;
 use duramen_raft::{GroupId, SeenChanges};
 use duramen_types::TopicPartition;
 
@@ -32,6 +33,7 @@ fn share(replicas: usize, rounds: usize, scale: Scale) -> usize {
     if replicas <= scale.count(limits::SCAN_ALL_REPLICAS) {
         return replicas + 1;
     }
+    Rare::ScanTakesShare.reach();
     (replicas / rounds + 1).max(scale.count(limits::SCAN_REPLICAS_MIN))
 }
 

@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 use std::task::Poll;
 
 use duramen_env::planted::{Planted, is_planted};
+use duramen_env::rare::Rare;
 use duramen_proto::internal as pb;
 use duramen_types::{FeatureLevel, LogIndex};
 use futures::{FutureExt as _, Stream, StreamExt as _};
@@ -188,6 +189,7 @@ where
             None => self.feed.waiting_at(),
         };
         if needed.is_some_and(|index| self.replica.is_purge_overdue(index)) {
+            Rare::FollowerIsLeftBehind.reach();
             return Err(unreachable("the follower needs entries that are being trimmed"));
         }
         Ok(())
@@ -200,6 +202,7 @@ where
         if !self.may_repeat {
             return (request, turn);
         }
+        Rare::EntriesAreOffered.reach();
         let prev_log_id = request.entries.last().map(|entry| entry.log_id);
         let offer = Request { prev_log_id, entries: Vec::new(), ..request };
         self.offered = Some(Box::new((request, turn)));

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use duramen_env::panics::poisoned;
+use duramen_env::rare::Rare;
 use duramen_env::{Env, Scale};
 use duramen_proto::internal as pb;
 use duramen_types::{FeatureLevel, NodeId, Timestamp};
@@ -78,7 +79,11 @@ impl Links {
     }
 
     pub(crate) fn is_crowded(&self) -> bool {
-        self.is_crowded.load(Ordering::Relaxed)
+        let is_crowded = self.is_crowded.load(Ordering::Relaxed);
+        if is_crowded {
+            Rare::NodeIsCrowded.reach();
+        }
+        is_crowded
     }
 
     /// Records how late the timers of this node are, and compares that with the other nodes.

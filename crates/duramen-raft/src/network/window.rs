@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use duramen_env::Scale;
 use duramen_env::panics::lock;
+use duramen_env::rare::Rare;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -130,6 +131,7 @@ impl Window {
         if let Some(turn) = self.try_turn(rank) {
             return turn;
         }
+        Rare::WindowIsFull.reach();
         let (waiter, turn) = oneshot::channel();
         self.change(|state| state.waiting(rank).push_back(waiter));
         turn.await.expect("the window keeps its waiters")

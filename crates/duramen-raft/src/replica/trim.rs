@@ -9,6 +9,7 @@
 use std::io;
 
 use duramen_env::panics::lock;
+use duramen_env::rare::Rare;
 use duramen_log::{LogError, LogStart};
 use duramen_types::LogIndex;
 use tokio::time::Instant;
@@ -38,6 +39,7 @@ impl Replica {
         if let Some(stored) =
             self.stored_snapshot()?.filter(|it| untrimmed.contains(&it.end_index()))
         {
+            Rare::TrimIsResumed.reach();
             self.check_history(&stored)?;
             self.set_log_start_target(stored.end_index());
             stored.last_log_id.into_iter().for_each(|id| self.purge(id));

@@ -2,6 +2,7 @@
 
 use duramen_env::Boxed;
 use duramen_env::planted::{Planted, is_planted};
+use duramen_env::rare::Rare;
 use duramen_raft::FetchedBatches;
 use duramen_types::{Offset, Term};
 use futures::FutureExt as _;
@@ -76,6 +77,7 @@ impl Reader {
                     && !aborted.contains(it.producer, it.first_offset)
             });
             if lacks_marker {
+                Rare::AbortLacksMarker.reach();
                 break;
             }
             for entry in entries {

@@ -7,6 +7,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::limits;
 use duramen_env::Scale;
+use duramen_env::rare::Rare;
 
 /// Shared by all partitions of a node.
 #[derive(Debug)]
@@ -36,6 +37,7 @@ impl Pace {
     /// Lets a few callers pass each time that the thread has run its other tasks. So they wait only
     /// for the processor, and never for a slow disk or link.
     pub(super) async fn wait_for_turn(&self) {
+        Rare::NodeIsBusy.reach();
         let _turn = self.turns.acquire().await;
         tokio::task::yield_now().await;
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use duramen_env::rare::Rare;
 use duramen_proto::internal as pb;
 use duramen_types::{FeatureLevel, LogIndex};
 use openraft::errors::{RPCError, Unreachable};
@@ -81,6 +82,7 @@ impl GroupNetwork {
         id: StateId,
         state: &Bytes,
     ) -> Result<u32, RPCError<TypeConfig>> {
+        Rare::StateIsSentInParts.reach();
         let mut crc = crc32fast::Hasher::new();
         let (mut position, mut wanted) = (0, 0);
         while position < state.len() {
@@ -117,6 +119,7 @@ impl GroupNetwork {
         vote: Vote,
         last: LogId,
     ) -> Result<(), RPCError<TypeConfig>> {
+        Rare::SnapshotCarriesRecords.reach();
         let mut next = None;
         while next < Some(end_of(last)) {
             let _listed =
