@@ -145,8 +145,10 @@ impl Tasks {
             Blocking::Pool => tokio::task::spawn_blocking(work),
             Blocking::Delayed(delays) => {
                 let delay = delays.draw(name);
+                let delays = delays.clone();
                 spawn(Box::pin(async move {
                     pause(delay.before).await;
+                    delays.released(name).await;
                     let value = work();
                     pause(delay.after).await;
                     value
@@ -184,8 +186,10 @@ impl Tasks {
             Blocking::Pool => WORKERS.run(Box::new(guarded)),
             Blocking::Delayed(delays) => {
                 let delay = delays.draw(name);
+                let delays = delays.clone();
                 drop(spawn(Box::pin(async move {
                     pause(delay.before).await;
+                    delays.released(name).await;
                     guarded();
                     pause(delay.after).await;
                 })));

@@ -35,6 +35,11 @@ pub enum ReplicaEvent {
         /// The term of its last vote, or zero if it never voted.
         vote: Term,
     },
+    /// The replica appended entries from its leader.
+    Received {
+        /// The size of their payloads.
+        bytes: usize,
+    },
     /// The replica made a vote durable.
     Voted {
         /// The vote's term.

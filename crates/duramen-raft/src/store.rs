@@ -84,7 +84,9 @@ impl LogStore {
             self.checkpoint_before(frame.header.index)?;
             self.track(frame)?;
         }
-        Ok(frames.iter().map(|frame| frame.payload.len()).sum())
+        let bytes = frames.iter().map(|frame| frame.payload.len()).sum();
+        self.replica.report(ReplicaEvent::Received { bytes });
+        Ok(bytes)
     }
 
     /// Appends an entry of this leader.

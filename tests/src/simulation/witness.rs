@@ -30,6 +30,8 @@ pub(super) struct Witness {
     /// [`Witness::take_synced_leader`].
     leader_synced: Option<NodeId>,
     openings: u64,
+    /// The bytes of entries that each node has appended as a follower.
+    pub(super) received: BTreeMap<NodeId, u64>,
     /// The nodes that have opened a replica of a partition since their last start.
     pub(super) with_open_partitions: BTreeSet<NodeId>,
 }
@@ -127,6 +129,11 @@ impl Witness {
             ReplicaEvent::LedgersChanged { index, term, digest } => {
                 if *group.ledgers.entry((index, term)).or_insert(digest) != digest {
                     return broken(format!("q8: its ledgers differ after entry {index}"));
+                }
+            }
+            ReplicaEvent::Received { bytes } => {
+                if let Some(node) = book.node {
+                    *self.received.entry(node).or_default() += bytes as u64;
                 }
             }
             ReplicaEvent::Led { term } => {

@@ -129,6 +129,12 @@ impl SimDisk {
         self.lock_machine().mutations
     }
 
+    /// Returns the size of all writes so far.
+    #[must_use]
+    pub fn bytes_written(&self) -> u64 {
+        self.lock_machine().bytes_written
+    }
+
     /// Injects a fault. Faults are matched in the order of their injection.
     pub fn inject(&self, fault: Fault) {
         self.lock_machine().faults.push(fault);

@@ -103,6 +103,8 @@ struct State {
     /// Late writes, each with the number of the last request that overtakes it.
     late: Vec<(u64, Change)>,
     is_down: bool,
+    /// No object is created whose name contains this.
+    denied: Option<&'static str>,
     breaks_stream: bool,
     counts: StoreCounts,
 }
@@ -161,6 +163,11 @@ impl SimStore {
     /// Starts or ends an outage, during which all new requests fail.
     pub fn set_down(&self, is_down: bool) {
         self.state().is_down = is_down;
+    }
+
+    /// Denies [`Store::create`] for names that contain a text, as a wrong policy would.
+    pub fn deny_creation(&self, part: Option<&'static str>) {
+        self.state().denied = part;
     }
 
     /// Applies all pending late writes.
@@ -276,6 +283,9 @@ impl Store for SimStore {
             self.request(StoreCall::Put, None, |_| Ok(())).await?;
             let mut state = self.state();
             state.counts.bytes_written += content.len() as u64;
+            if state.denied.is_some_and(|part| name.contains(part)) {
+                return Err(StoreError::Denied("a policy forbids this name".into()));
+            }
             if state.objects.contains_key(name) {
                 return Err(StoreError::Exists);
             }

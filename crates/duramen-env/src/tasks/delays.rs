@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use tokio::sync::watch;
+
 use crate::random::{Random, SeededRandom};
 
 /// One in this many syncs is slow.
@@ -20,6 +22,7 @@ pub struct SimDelays {
 struct Shared {
     random: SeededRandom,
     slow_ms: AtomicU64,
+    hangs: watch::Sender<bool>,
 }
 
 /// The delays before and after one piece of work.
@@ -35,7 +38,13 @@ impl SimDelays {
     #[must_use]
     pub fn new(seed: u64) -> Self {
         let random = SeededRandom::new(seed);
-        Self { shared: Arc::new(Shared { random, slow_ms: AtomicU64::new(0) }) }
+        Self {
+            shared: Arc::new(Shared {
+                random,
+                slow_ms: AtomicU64::new(0),
+                hangs: watch::Sender::new(false),
+            }),
+        }
     }
 
     /// Makes every sync take up to `ms` milliseconds. 0 restores a healthy disk.
@@ -43,12 +52,24 @@ impl SimDelays {
         self.shared.slow_ms.store(ms, Ordering::Relaxed);
     }
 
+    /// Lets no sync end, or releases those that wait.
+    pub fn set_hanging(&self, hangs: bool) {
+        self.shared.hangs.send_replace(hangs);
+    }
+
+    /// Waits while work with this name hangs.
+    pub(super) async fn released(&self, name: &str) {
+        if is_sync(name) && *self.shared.hangs.borrow() {
+            drop(self.shared.hangs.subscribe().wait_for(|hangs| !hangs).await);
+        }
+    }
+
     /// Draws the delay for the next piece of work with this name.
     pub(super) fn draw(&self, name: &str) -> Delay {
         let random = &self.shared.random;
         let below = |ms: u64| Duration::from_millis(random.below(ms + 1));
         let slow = self.shared.slow_ms.load(Ordering::Relaxed);
-        if !name.ends_with("sync") {
+        if !is_sync(name) {
             let after = Duration::ZERO;
             return match random.below(4) {
                 0 => Delay { before: below(2), after },
@@ -64,6 +85,10 @@ impl SimDelays {
         let after = if random.below(4) == 0 { below(3) } else { Duration::ZERO };
         Delay { before, after }
     }
+}
+
+fn is_sync(name: &str) -> bool {
+    name.ends_with("sync")
 }
 
 #[cfg(test)]

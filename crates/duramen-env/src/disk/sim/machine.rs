@@ -41,6 +41,7 @@ pub(super) struct Machine {
     pub(super) has_direct: bool,
     /// Number of mutating calls so far.
     pub(super) mutations: u64,
+    pub(super) bytes_written: u64,
     /// Number of the running process. Handles and locks of earlier processes are invalid.
     pub(super) process: u64,
     pub(super) is_down: bool,
@@ -64,6 +65,7 @@ impl Machine {
             capacity_bytes: None,
             has_direct: true,
             mutations: 0,
+            bytes_written: 0,
             process: 0,
             is_down: false,
             crash_at: None,
@@ -190,6 +192,7 @@ impl Machine {
 
     /// Writes the bytes, or as many of them as fit on the disk.
     pub(super) fn write(&mut self, inode: Inode, bytes: &[u8], position: u64) -> io::Result<()> {
+        self.bytes_written += bytes.len() as u64;
         let wanted = bytes.len() as u64;
         check_range(position, wanted)?;
         let content = self.tree.file(inode)?.visible();
