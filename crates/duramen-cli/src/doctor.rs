@@ -8,7 +8,7 @@ use duramen_command::limits::DOCTOR_EXAMPLES;
 use duramen_command::output;
 use duramen_net::limits::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT};
 use duramen_proto::v1;
-use duramen_report::doctor::{self, DeadLetterReport, NodeReport, PartitionReport};
+use duramen_report::doctor::{self, DeadLetterReport, Findings, NodeReport, PartitionReport};
 use duramen_report::numbers::count;
 use duramen_report::objects::{ClusterJson, NodeJson};
 
@@ -34,9 +34,26 @@ pub struct DoctorArgs {
     client: ClientArgs,
 }
 
-/// Runs the command.
-pub(crate) async fn run(args: DoctorArgs, context: Context) -> Result<(), CliError> {
-    let mut surveyor = Surveyor::new(&context, &args.client)?;
+/// What `doctor` has found.
+#[derive(Debug)]
+pub struct Examination {
+    /// The problems.
+    pub findings: Findings,
+    nodes: u64,
+    partitions: u64,
+    groups: u64,
+}
+
+/// Examines a cluster. Calls `on_wait` before a long wait for silent nodes.
+///
+/// # Errors
+/// No node answers, or the user lacks the permission.
+pub async fn examine(
+    context: &Context,
+    client: &ClientArgs,
+    on_wait: fn(),
+) -> Result<Examination, CliError> {
+    let mut surveyor = Surveyor::new(context, client)?;
     let request = v1::DescribeNodeRequest { probe: true };
     let (mut nodes, mut earlier) = (surveyor.nodes(request).await?, Vec::new());
     if doctor::needs_second_look(&answers(&nodes)) {
@@ -44,7 +61,7 @@ pub(crate) async fn run(args: DoctorArgs, context: Context) -> Result<(), CliErr
         earlier = std::mem::replace(&mut nodes, surveyor.nodes(request).await?);
     } else if nodes.iter().any(|node| may_have_just_failed(node, &nodes)) || may_be_electing(&nodes)
     {
-        output::note("waiting to see whether the nodes that do not answer are down");
+        on_wait();
         tokio::time::sleep(KEEPALIVE_INTERVAL + KEEPALIVE_TIMEOUT).await;
         nodes = surveyor.nodes(request).await?;
     }
@@ -55,6 +72,20 @@ pub(crate) async fn run(args: DoctorArgs, context: Context) -> Result<(), CliErr
         findings.add_unchecked("some consumer groups could not be described");
     }
     Box::pin(surveyor.workloads()).await.check(&mut findings);
+    let partitions = nodes.iter().map(|it| it.partitions().count() as u64).max().unwrap_or(0);
+    Ok(Examination {
+        findings,
+        nodes: nodes.len() as u64,
+        partitions,
+        groups: groups.found.len() as u64,
+    })
+}
+
+/// Runs the command.
+pub(crate) async fn run(args: DoctorArgs, context: Context) -> Result<(), CliError> {
+    let on_wait = || output::note("waiting to see whether the nodes that do not answer are down");
+    let Examination { findings, nodes, partitions, groups } =
+        examine(&context, &args.client, on_wait).await?;
     let healthy = !findings.needs_attention();
     let printed = if context.json {
         output::json(&findings.json(usize::MAX))
@@ -63,12 +94,9 @@ pub(crate) async fn run(args: DoctorArgs, context: Context) -> Result<(), CliErr
         output::multiline(&format!(
             "{}checked {}, {} and {}: {}",
             findings.text(examples),
-            count(nodes.len() as u64, "node"),
-            count(
-                nodes.iter().map(|it| it.partitions().count() as u64).max().unwrap_or(0),
-                "partition"
-            ),
-            count(groups.found.len() as u64, "group"),
+            count(nodes, "node"),
+            count(partitions, "partition"),
+            count(groups, "group"),
             if healthy { "nothing needs attention" } else { "the cluster needs attention" }
         ))
     };

@@ -29,7 +29,7 @@ pub use certs::CertsCommand;
 pub use cluster::ClusterCommand;
 pub use consume::ConsumeArgs;
 pub use dlq::DlqCommand;
-pub use doctor::DoctorArgs;
+pub use doctor::{DoctorArgs, Examination, examine};
 pub use explain::ExplainArgs;
 pub use group::GroupCommand;
 pub use node::NodeCommand;

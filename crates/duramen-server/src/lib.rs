@@ -7,7 +7,7 @@ mod limits;
 mod server;
 
 pub use server::health::HealthArgs;
-pub use server::{Protocol, ServerArgs, TierArgs, variables};
+pub use server::{Protocol, ServerArgs, TierArgs, variables, write_catalogs_inline};
 
 duramen_command::impl_run! {
     ServerArgs => server::run,

@@ -30,6 +30,7 @@ use duramen_command::context::Context;
 use duramen_command::error::CliError;
 use duramen_command::logging::{self, LogOptions};
 
+pub use catalogs::write_catalogs_inline;
 use config::ServerConfig;
 #[cfg(feature = "fuzz")]
 pub(crate) use config::read as read_config;

@@ -42,6 +42,11 @@ impl Archive {
         }
     }
 
+    /// Returns the store of the tier, if the archive is a folder in it.
+    pub(crate) fn tier_store(&self) -> Option<Arc<dyn Store>> {
+        if self.folder.is_empty() { None } else { Some(Arc::clone(&self.store)) }
+    }
+
     /// Opens the backups at a location, or else the catalogs of each cluster there.
     pub(crate) async fn find(location: &str) -> Result<Vec<Self>, CliError> {
         let archive = Self::open(location)?.or_escaped().await?;

@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
+use duramen_broker::TierOptions;
 use duramen_client::Client;
 use duramen_command::error::CliError;
 use duramen_env::Env;
+use duramen_types::{ClusterId, Timestamp};
 
 use super::progress::Progress;
 use super::{RestoreOptions, SaveOptions, check, restore, save};
@@ -41,6 +43,22 @@ impl MemoryArchive {
     #[must_use]
     pub fn new() -> Self {
         Self(Arc::new(Archive::in_memory()))
+    }
+
+    /// Opens the catalogs of a cluster in a simulated tier.
+    #[must_use]
+    pub fn catalogs(tier: &TierOptions, cluster: ClusterId) -> Self {
+        Self(Arc::new(Archive::catalogs(&tier.store, &tier.url, cluster)))
+    }
+
+    /// Returns the number and the time of the newest backup.
+    ///
+    /// # Errors
+    /// [`BackupError`] if there is no backup.
+    pub async fn newest(&self) -> Result<(u32, Timestamp), BackupError> {
+        let number = self.0.newest().await.map_err(failed)?;
+        let manifest = self.0.read_manifest(number).await.map_err(failed)?;
+        Ok((number, Timestamp::from_millis(manifest.time)))
     }
 
     /// Adds a backup as `duramen backup` does, and returns its number.

@@ -51,6 +51,9 @@ pub(super) async fn problems(
 }
 
 fn open_tier(archive: &Archive) -> Result<Arc<dyn Store>, CliError> {
+    if let Some(store) = archive.tier_store() {
+        return Ok(store);
+    }
     let Some(tier) = archive.tier.as_deref().and_then(Location::parse) else {
         return Err(CliError::Failed("this catalog needs its tier: use the URL of --tier".into()));
     };

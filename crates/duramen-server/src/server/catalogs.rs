@@ -23,6 +23,12 @@ const FAILURES: &str = "duramen_tier_catalog_failures_total";
 /// The writer shares its status with the thread that does the work.
 type Status = watch::Sender<CatalogStatus>;
 
+/// The newest catalog, or why none could be written.
+type Written = Result<CatalogState, String>;
+
+/// One attempt to write a catalog.
+type Attempt<F> = fn(Writer, ClusterId, Status) -> F;
+
 #[derive(Clone)]
 struct Writer {
     env: Env,
@@ -34,11 +40,19 @@ struct Writer {
 pub(super) fn start(env: &Env, broker: &Arc<Broker>, address: &str) -> Option<TaskHandle<()>> {
     let tier = broker.tier().options()?.clone();
     let writer = Writer { env: env.clone(), tier, address: address.to_owned() };
-    Some(env.tasks.request("catalogs", writer.run(Arc::clone(broker))))
+    Some(env.tasks.request("catalogs", writer.run(Arc::clone(broker), Writer::write_in_task)))
+}
+
+/// Writes the catalogs of a simulated node, which has only one thread. Returns if the node has no
+/// tier, or stops.
+pub async fn write_catalogs_inline(env: &Env, broker: &Arc<Broker>, address: &str) {
+    let Some(tier) = broker.tier().options().cloned() else { return };
+    let writer = Writer { env: env.clone(), tier, address: address.to_owned() };
+    writer.run(Arc::clone(broker), Writer::write).await;
 }
 
 impl Writer {
-    async fn run(self, broker: Arc<Broker>) {
+    async fn run(self, broker: Arc<Broker>, attempt: Attempt<impl Future<Output = Written>>) {
         metrics::counter!(FAILURES).absolute(0);
         loop {
             sleep(limits::CATALOG_CHECK_INTERVAL).await;
@@ -54,17 +68,27 @@ impl Writer {
                 biased;
                 () = broker.stopping() => return,
                 () = leading => {}
-                () = self.write_regularly(&broker, cluster, &status) => {}
+                () = self.write_regularly(&broker, cluster, &status, attempt) => {}
             }
             broker.tier().set_catalog_status(None);
         }
     }
 
     /// Never returns.
-    async fn write_regularly(&self, broker: &Broker, cluster: ClusterId, status: &Status) {
+    async fn write_regularly(
+        &self,
+        broker: &Broker,
+        cluster: ClusterId,
+        status: &Status,
+        attempt: Attempt<impl Future<Output = Written>>,
+    ) {
         let (interval, mut retry) = (self.tier.interval, limits::CATALOG_RETRY);
         loop {
-            let pause = match self.check_and_write(broker, cluster, status).await {
+            let written = match broker.tier().check_store().await {
+                Ok(()) => attempt(self.clone(), cluster, status.clone()).await,
+                Err(error) => Err(error.to_string()),
+            };
+            let pause = match written {
                 Ok(newest) => {
                     retry = limits::CATALOG_RETRY;
                     note_newest(status, newest);
@@ -86,40 +110,33 @@ impl Writer {
         }
     }
 
-    async fn check_and_write(
-        &self,
-        broker: &Broker,
-        cluster: ClusterId,
-        status: &Status,
-    ) -> Result<CatalogState, String> {
-        broker.tier().check_store().await.map_err(|error| error.to_string())?;
-        let task = self.env.tasks.request("catalog", self.clone().write(cluster, status.clone()));
+    async fn write_in_task(self, cluster: ClusterId, status: Status) -> Written {
+        let task = self.env.tasks.request("catalog", self.clone().write_in_thread(cluster, status));
         let written = task.finished().await.ok().flatten();
         written.unwrap_or_else(|| Err("the task has panicked".to_owned()))
     }
 
     /// Uses a thread, because a backup hashes and syncs files. Dropping the future cancels the work.
-    async fn write(self, cluster: ClusterId, status: Status) -> Result<CatalogState, String> {
+    async fn write_in_thread(self, cluster: ClusterId, status: Status) -> Written {
         let (_running, cancelled) = oneshot::channel::<()>();
         let (env, runtime) = (self.env.clone(), Handle::current());
         let work = move || {
-            let on_found = |found| note_newest(&status, found);
-            let updating = duramen_copy::update_catalogs(
-                &self.env,
-                &self.tier,
-                cluster,
-                &self.address,
-                &on_found,
-            );
             runtime.block_on(async move {
                 tokio::select! {
                     biased;
                     _ = cancelled => Err("the task was cancelled".to_owned()),
-                    state = updating => state.map_err(|error| error.full_text()),
+                    state = self.write(cluster, status) => state,
                 }
             })
         };
         env.tasks.compute("catalog", work).await
+    }
+
+    async fn write(self, cluster: ClusterId, status: Status) -> Written {
+        let on_found = |found| note_newest(&status, found);
+        let updating =
+            duramen_copy::update_catalogs(&self.env, &self.tier, cluster, &self.address, &on_found);
+        updating.await.map_err(|error| error.full_text())
     }
 }
 
