@@ -51,6 +51,19 @@ impl Detector {
             | Planted::TruncateJournaledFrames => Self::CrashPoints,
             Planted::TruncateOnBadChecksum => Self::Corruption,
             Planted::AcknowledgeBeforeSync
+            | Planted::CountCopiesAsRecords
+            | Planted::RepeatSlowAppends
+            | Planted::FetchPastLostMarker
+            | Planted::IgnoreHungDisk
+            | Planted::CopyColdBacklog
+            | Planted::WaitForSlowFollower
+            | Planted::RequireOldestObjects
+            | Planted::IgnoreIsolation
+            | Planted::TrustEmptyStore
+            | Planted::CopyWithSendersRights
+            | Planted::DropWaitingElections
+            | Planted::UseClosedFile
+            | Planted::FinalizeDespiteOldNodes
             | Planted::ServeAboveHighWatermark
             | Planted::ForgetProducers
             | Planted::ReuseReplicaId

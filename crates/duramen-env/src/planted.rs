@@ -97,11 +97,37 @@ pub enum Planted {
     CommitUnverifiedUpload,
     /// A read from the tier that fails continues at the local log.
     SkipFailedColdRead,
+    /// Queues copy cold messages into the log, and the copies count against the retention by size.
+    CountCopiesAsRecords,
+    /// A link has no window, and an append is repeated after two seconds.
+    RepeatSlowAppends,
+    /// A cold fetch continues after an abort whose marker a restore has dropped.
+    FetchPastLostMarker,
+    /// A node whose disk hangs finds itself healthy.
+    IgnoreHungDisk,
+    /// Queues copy cold messages into the log without a limit.
+    CopyColdBacklog,
+    /// A follower may delay a trim for ever.
+    WaitForSlowFollower,
+    /// A restore needs all objects that its catalog names.
+    RequireOldestObjects,
+    /// A node that others cannot reach, or that gets no metadata, finds itself healthy.
+    IgnoreIsolation,
+    /// A node uploads to a store that lacks the earlier objects.
+    TrustEmptyStore,
+    /// A subscriber's rule stores a changed copy in a topic that the subscriber may only read.
+    CopyWithSendersRights,
+    /// A crowded node forgets the elections for which it has no room.
+    DropWaitingElections,
+    /// The owner of a file that the pool has closed continues with the file that took its place.
+    UseClosedFile,
+    /// A node assumes that all others support its own feature level.
+    FinalizeDespiteOldNodes,
 }
 
 impl Planted {
     /// All bugs.
-    pub const ALL: [Self; 45] = [
+    pub const ALL: [Self; 58] = [
         Self::SkipFsync,
         Self::RetryFailedSync,
         Self::TruncateOnBadChecksum,
@@ -147,6 +173,19 @@ impl Planted {
         Self::TrimBeforeUpload,
         Self::CommitUnverifiedUpload,
         Self::SkipFailedColdRead,
+        Self::CountCopiesAsRecords,
+        Self::RepeatSlowAppends,
+        Self::FetchPastLostMarker,
+        Self::IgnoreHungDisk,
+        Self::CopyColdBacklog,
+        Self::WaitForSlowFollower,
+        Self::RequireOldestObjects,
+        Self::IgnoreIsolation,
+        Self::TrustEmptyStore,
+        Self::CopyWithSendersRights,
+        Self::DropWaitingElections,
+        Self::UseClosedFile,
+        Self::FinalizeDespiteOldNodes,
     ];
 
     /// Returns the bug's name on command lines, such as `forget-vote`.
@@ -198,6 +237,19 @@ impl Planted {
             Self::TrimBeforeUpload => "trim-before-upload",
             Self::CommitUnverifiedUpload => "commit-unverified-upload",
             Self::SkipFailedColdRead => "skip-failed-cold-read",
+            Self::CountCopiesAsRecords => "count-copies-as-records",
+            Self::RepeatSlowAppends => "repeat-slow-appends",
+            Self::FetchPastLostMarker => "fetch-past-lost-marker",
+            Self::IgnoreHungDisk => "ignore-hung-disk",
+            Self::CopyColdBacklog => "copy-cold-backlog",
+            Self::WaitForSlowFollower => "wait-for-slow-follower",
+            Self::RequireOldestObjects => "require-oldest-objects",
+            Self::IgnoreIsolation => "ignore-isolation",
+            Self::TrustEmptyStore => "trust-empty-store",
+            Self::CopyWithSendersRights => "copy-with-senders-rights",
+            Self::DropWaitingElections => "drop-waiting-elections",
+            Self::UseClosedFile => "use-closed-file",
+            Self::FinalizeDespiteOldNodes => "finalize-despite-old-nodes",
         }
     }
 

@@ -165,6 +165,9 @@ impl<R: ReplicatedLog> Partition<'_, R> {
     /// Only records count towards `bytes`, so the work of queues deletes none.
     #[must_use]
     pub fn trim_target(&self, expiry: Option<Expiry>, bytes: Option<u64>) -> Option<TrimTarget> {
+        if is_planted(Planted::CountCopiesAsRecords) {
+            return self.local_trim_target(expiry, bytes);
+        }
         self.trim_target_by(expiry, bytes, |segment| segment.record_bytes)
     }
 

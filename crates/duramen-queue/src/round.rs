@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::task::Poll;
 
+use duramen_env::planted::{Planted, is_planted};
 use duramen_record::PlainRecord;
 use duramen_types::{FeatureLevel, LedgerId, Offset, TopicPartition};
 
@@ -71,6 +72,8 @@ impl Round<'_> {
     /// Whether each open message in the tier needs a copy, on which leaders below level 14 rely.
     pub(crate) fn must_copy_cold(&self) -> bool {
         self.partition.level() < FeatureLevel::FOURTEEN
+            || is_planted(Planted::CopyColdBacklog)
+            || is_planted(Planted::CountCopiesAsRecords)
     }
 
     /// Replaces a time in the tier with its offset. Fails while the search is under way.

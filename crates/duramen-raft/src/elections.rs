@@ -11,6 +11,7 @@ use crate::limits;
 use crate::registry::RaftGroups;
 use crate::types::GroupId;
 use duramen_env::Scale;
+use duramen_env::planted::{Planted, is_planted};
 use duramen_env::rare::Rare;
 
 /// The order of waiting groups.
@@ -132,6 +133,9 @@ impl Elections {
         }
         if !self.waiting.is_empty() {
             Rare::ElectionWaits.reach();
+            if is_planted(Planted::DropWaitingElections) {
+                self.waiting.clear();
+            }
         }
         taken
     }

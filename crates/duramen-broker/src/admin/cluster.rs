@@ -1,6 +1,7 @@
 //! Descriptions of the cluster.
 
 use duramen_boxed::boxed;
+use duramen_env::planted::{Planted, is_planted};
 use duramen_env::rare::Rare;
 use duramen_metadata::{
     Command, Node, Outcome, Refusal, RemoveError, check_room, plan_finalize, plan_remove_node,
@@ -138,7 +139,10 @@ impl Admin {
         let state = local.metadata().state().clone();
         let (previous, metadata_index) = (state.level(), state.applied());
         let nodes = state.nodes().map(|node| node.id);
-        let supported = nodes.filter_map(|node| Some((node, local.host.node_level(node)?)));
+        let asked = |node| {
+            if is_planted(Planted::FinalizeDespiteOldNodes) { local.options.id } else { node }
+        };
+        let supported = nodes.filter_map(|node| Some((node, local.host.node_level(asked(node))?)));
         let Some(command) = plan_finalize(&state, &supported.collect())? else {
             end_position_ids(local).await?;
             return Ok(Finalized { level: previous, previous, metadata_index });

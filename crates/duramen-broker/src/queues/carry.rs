@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use duramen_env::planted::{Planted, is_planted};
 use duramen_metadata::Queue;
 use duramen_node::{MetadataError, OpenReplica};
 use duramen_queue::{Call, Carry, Ledgers, Reply};
@@ -98,6 +99,9 @@ impl LedQueues<'_> {
 
 /// Whether the disks have room for further copies of records that the tier has. Blocks.
 pub(super) fn has_room_for_copies(local: &ServingNode, topic: TopicId, group: &RaftGroup) -> bool {
+    if is_planted(Planted::CopyColdBacklog) {
+        return true;
+    }
     let scale = local.options.scale;
     let mut needed = local
         .options
@@ -138,6 +142,9 @@ pub(crate) fn holds_switch_off(
 
 /// Returns the offset before which open messages need no copy on the disks.
 pub(crate) fn uncopied_end(local: &ServingNode, uploaded_end: Offset) -> Offset {
+    if is_planted(Planted::CopyColdBacklog) {
+        return Offset::ZERO;
+    }
     if local.metadata().level() >= FeatureLevel::FOURTEEN { uploaded_end } else { Offset::ZERO }
 }
 

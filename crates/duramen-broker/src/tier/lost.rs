@@ -1,6 +1,7 @@
 //! Tells a lost object from a wrong store. A wrong store must stop uploads, but after a loss that
 //! would only fill the disks.
 
+use duramen_env::planted::{Planted, is_planted};
 use duramen_env::store::StoreError;
 use duramen_types::{FeatureLevel, NodeId};
 use futures::future::join_all;
@@ -26,7 +27,7 @@ impl Bucket {
         local: &ServingNode,
         key: &str,
     ) -> Result<Presence, TierError> {
-        if self.has_object(key).await? {
+        if self.has_object(key).await? || is_planted(Planted::TrustEmptyStore) {
             return Ok(Presence::Found);
         }
         let own = key.strip_prefix(&format!("{}/", local.host.identity().cluster));

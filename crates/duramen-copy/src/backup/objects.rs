@@ -8,6 +8,7 @@ use duramen_broker::{remaining_tier, verify_tier};
 use duramen_client::{Client, ErrorCode, Offset};
 use duramen_command::error::CliError;
 use duramen_env::Tasks;
+use duramen_env::planted::{Planted, is_planted};
 use duramen_env::rare::Rare;
 use duramen_env::store::Store;
 use duramen_metadata::TierConfig;
@@ -68,7 +69,9 @@ pub(super) async fn skip_gone(
     progress: &Progress,
 ) -> Result<Missing, CliError> {
     let mut missing = Missing::default();
-    if manifest.partitions().all(|(.., saved)| saved.objects.is_none()) {
+    if manifest.partitions().all(|(.., saved)| saved.objects.is_none())
+        || is_planted(Planted::RequireOldestObjects)
+    {
         return Ok(missing);
     }
     let store = &*open_tier(archive)?;

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, Weak};
 
 use super::DiskFile;
 use crate::panics::lock;
+use crate::planted::{Planted, is_planted};
 use crate::rare::Rare;
 
 /// Closes the files that were opened first when there are too many. A file is never closed while a
@@ -63,6 +64,11 @@ impl FilePool {
                 Ok(mut slot) if slot.file.as_ref().is_none_or(|it| Arc::strong_count(it) == 1) => {
                     Rare::PoolClosesFile.reach();
                     closed.push(std::mem::take(&mut *slot));
+                    if is_planted(Planted::UseClosedFile)
+                        && let Some(newest) = listed.back().and_then(Weak::upgrade)
+                    {
+                        slot.file.clone_from(&lock(&newest).file);
+                    }
                 }
                 _ => listed.push_back(Arc::downgrade(&oldest)),
             }

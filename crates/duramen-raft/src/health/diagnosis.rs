@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use duramen_env::planted::{Planted, is_planted};
 use duramen_proto::internal as pb;
 use duramen_types::NodeId;
 
@@ -32,8 +33,11 @@ impl Signs {
         let oldest = self.oldest_sync;
         let is_late = oldest >= limits::SYNC_LATE
             && self.is_majority(|peer| peer.sync_ms.is_none_or(|ms| is_faster(ms, oldest)));
-        if is_late || oldest >= limits::SYNC_HUNG {
+        if (is_late || oldest >= limits::SYNC_HUNG) && !is_planted(Planted::IgnoreHungDisk) {
             return Some(Sickness::DiskHangs);
+        }
+        if is_planted(Planted::IgnoreIsolation) {
+            return None;
         }
         if self.is_majority(|peer| peer.unreachable.contains(&self.own.get())) {
             return Some(Sickness::Unreachable);

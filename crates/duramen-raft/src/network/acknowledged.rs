@@ -63,7 +63,7 @@ pub(super) struct Asked {
     before: Option<u64>,
     /// The end of the entries that the request names as committed, as far as it has checked them.
     committed: LogIndex,
-    sent: Instant,
+    pub(super) sent: Instant,
 }
 
 #[derive(Debug, Default)]

@@ -74,7 +74,8 @@ where
     S: Stream<Item = Request> + Send + Unpin + 'static,
 {
     let feed = Feed::new(Arc::clone(&link), target.to);
-    let may_repeat = link.level() >= Some(FeatureLevel::FOURTEEN);
+    let may_repeat =
+        link.level() >= Some(FeatureLevel::FOURTEEN) && !is_planted(Planted::RepeatSlowAppends);
     let (lane, answers) = Link::open_stream(link);
     let state = State {
         replica,
@@ -183,6 +184,12 @@ where
         if self.replica.is_closing.load(Ordering::Relaxed) || saved_term(self.replica) != self.term
         {
             return Err(unreachable("the replica no longer leads"));
+        }
+        if is_planted(Planted::RepeatSlowAppends)
+            && let Some(oldest) = self.pending.front()
+            && oldest.asked.sent.elapsed() >= limits::CALL_TIMEOUT
+        {
+            return Err(unreachable("the follower did not answer in time"));
         }
         let needed = match self.pending.front() {
             Some(oldest) => Some(oldest.asked.prev.map_or(LogIndex::ZERO, end_of)),

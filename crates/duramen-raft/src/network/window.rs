@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use duramen_env::Scale;
 use duramen_env::panics::lock;
+use duramen_env::planted::{Planted, is_planted};
 use duramen_env::rare::Rare;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -55,6 +56,7 @@ impl State {
     fn has_room(&self, rank: Rank) -> bool {
         match rank {
             Rank::Urgent => true,
+            _ if is_planted(Planted::RepeatSlowAppends) => true,
             Rank::Short | Rank::Live => {
                 self.unanswered < self.unanswered_max && self.is_shorter(limits::LIVE_QUEUE)
             }

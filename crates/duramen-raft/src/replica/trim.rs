@@ -9,6 +9,7 @@
 use std::io;
 
 use duramen_env::panics::lock;
+use duramen_env::planted::{Planted, is_planted};
 use duramen_env::rare::Rare;
 use duramen_log::{LogError, LogStart};
 use duramen_types::LogIndex;
@@ -67,6 +68,9 @@ impl Replica {
     /// Whether a follower that needs this entry must give up, and continue after a snapshot. openraft
     /// purges nothing while a stream needs any entry before the newest snapshot.
     pub(crate) fn is_purge_overdue(&self, needed: LogIndex) -> bool {
+        if is_planted(Planted::WaitForSlowFollower) {
+            return false;
+        }
         let mut snapshot_end = LogIndex::ZERO;
         if self.machine.is_some() {
             // It is locked while a snapshot is written.

@@ -76,7 +76,7 @@ impl Reader {
                 it.marker_offset >= read.next_offset
                     && !aborted.contains(it.producer, it.first_offset)
             });
-            if lacks_marker {
+            if lacks_marker && !is_planted(Planted::FetchPastLostMarker) {
                 Rare::AbortLacksMarker.reach();
                 break;
             }
