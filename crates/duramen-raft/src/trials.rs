@@ -4,7 +4,7 @@
 //! Tests never sleep: they step the simulation until a condition holds.
 
 mod clocks;
-mod cluster;
+pub(crate) mod cluster;
 mod compaction;
 mod conformance;
 mod content;

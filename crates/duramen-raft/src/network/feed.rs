@@ -162,3 +162,36 @@ impl Feed {
         if keeps_up || state.is_needed(replica, start) { Rank::Live } else { Rank::CatchUp }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use duramen_proto::internal::LinkClass;
+    use duramen_types::NodeId;
+
+    use super::*;
+    use crate::trials::cluster::{Cluster, PARTITION, hold_syncs};
+
+    #[test]
+    fn snapshot_that_a_majority_needs_keeps_its_rank_from_part_to_part() {
+        let mut cluster = Cluster::of_three(125);
+        cluster.write(1);
+        let _held = [2, 3].map(|node| hold_syncs(&mut cluster, node));
+        let end = cluster.group(1, PARTITION).replica.log.end_index();
+        let _writing = cluster.start_writing(1, PARTITION, 1);
+        cluster.until("an entry waits for a majority", |cluster| {
+            cluster.group(1, PARTITION).replica.log.end_index() > end
+        });
+        cluster.call(1, |host| async move {
+            let group = host.group(PARTITION).unwrap();
+            let link = group.links.get(NodeId::new(3), LinkClass::Bulk).unwrap();
+            let feed = Feed::new(link, ReplicaId::new(31));
+            assert_eq!(feed.snapshot_turn(&group.replica).await.rank(), Rank::CatchUp);
+            let backlog = std::iter::from_fn(|| feed.link.window().try_turn(Rank::CatchUp));
+            let _backlog: Vec<Turn> = backlog.collect();
+            assert_eq!(feed.snapshot_turn(&group.replica).await.rank(), Rank::Live);
+            let start = Instant::now();
+            assert_eq!(feed.snapshot_turn(&group.replica).await.rank(), Rank::Live);
+            assert_eq!(start.elapsed().as_millis(), 0);
+        });
+    }
+}

@@ -19,7 +19,7 @@ use crate::types::Applied;
 use crate::{GroupId, ProposeError, RaftGroup, RaftHost};
 
 /// The partition used in the tests.
-pub(super) const PARTITION: GroupId = GroupId::Partition(TopicPartition {
+pub(crate) const PARTITION: GroupId = GroupId::Partition(TopicPartition {
     topic: TopicId::from_bytes([9; 16]),
     partition: PartitionId::new(0),
 });
@@ -28,7 +28,7 @@ pub(super) const PARTITION: GroupId = GroupId::Partition(TopicPartition {
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The simulated nodes and their network.
-pub(super) struct Cluster {
+pub(crate) struct Cluster {
     sim: Sim<'static>,
     nodes: BTreeMap<u64, Arc<Node>>,
     down: BTreeSet<u64>,
@@ -40,7 +40,7 @@ pub(super) struct Cluster {
 }
 
 /// The result of an asynchronous call.
-pub(super) struct Pending<T>(Arc<Mutex<Option<T>>>);
+pub(crate) struct Pending<T>(Arc<Mutex<Option<T>>>);
 
 impl<T> Pending<T> {
     /// Whether the result is available.
@@ -62,7 +62,7 @@ pub(super) fn options() -> LogOptions {
 }
 
 /// Blocks the syncs of all logs of a node. Votes are still synced.
-pub(super) fn hold_syncs(cluster: &mut Cluster, node: u64) -> OwnedSemaphorePermit {
+pub(crate) fn hold_syncs(cluster: &mut Cluster, node: u64) -> OwnedSemaphorePermit {
     cluster.call(node, |host| async move {
         let all = u32::try_from(limits::SYNCS_IN_PARALLEL).unwrap();
         Arc::clone(host.syncs()).acquire_many_owned(all).await.unwrap()
@@ -98,7 +98,7 @@ impl Cluster {
     }
 
     /// Creates three nodes with one replica of the partition each.
-    pub(super) fn of_three(seed: u64) -> Self {
+    pub(crate) fn of_three(seed: u64) -> Self {
         let mut cluster = Self::new(seed, 3);
         cluster.form(PARTITION, &[1, 2, 3]);
         cluster
@@ -122,7 +122,7 @@ impl Cluster {
     }
 
     /// Runs the simulation until a condition is true.
-    pub(super) fn until(&mut self, what: &str, condition: impl Fn(&Self) -> bool) {
+    pub(crate) fn until(&mut self, what: &str, condition: impl Fn(&Self) -> bool) {
         let deadline = self.sim.elapsed() + PATIENCE;
         while !condition(self) {
             assert!(self.sim.elapsed() < deadline, "timed out: {what}\n{}", self.describe());
@@ -151,7 +151,7 @@ impl Cluster {
     }
 
     /// Runs a task on a node and waits for its result.
-    pub(super) fn call<T, W, F>(&mut self, node: u64, work: W) -> T
+    pub(crate) fn call<T, W, F>(&mut self, node: u64, work: W) -> T
     where
         T: Send + 'static,
         W: FnOnce(Arc<RaftHost>) -> F + Send + 'static,
@@ -165,7 +165,7 @@ impl Cluster {
         &self.nodes[&node]
     }
 
-    pub(super) fn group(&self, node: u64, id: GroupId) -> Arc<RaftGroup> {
+    pub(crate) fn group(&self, node: u64, id: GroupId) -> Arc<RaftGroup> {
         self.try_group(node, id).expect("the node serves the group")
     }
 
@@ -228,7 +228,7 @@ impl Cluster {
     }
 
     /// Proposes records through a node. The outcomes will be available later.
-    pub(super) fn start_writing(
+    pub(crate) fn start_writing(
         &mut self,
         node: u64,
         id: GroupId,
@@ -271,7 +271,7 @@ impl Cluster {
     }
 
     /// Writes records through the leader and checks that all are acknowledged.
-    pub(super) fn write(&mut self, count: u64) {
+    pub(crate) fn write(&mut self, count: u64) {
         let leader = self.leader(PARTITION);
         let (first, pending) = self.start_writing(leader, PARTITION, count);
         let outcomes = self.wait(pending);
