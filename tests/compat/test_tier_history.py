@@ -2,6 +2,7 @@
 
 import contextlib
 import subprocess
+import threading
 
 import pytest
 from made_tier import CLUSTER, key, make_tier
@@ -101,6 +102,27 @@ def test_restore_continues_after_the_only_object_although_it_is_damaged(tmp_path
         assert [(it["start"], it["end"]) for it in restored["unreadable"]] == [(0, 1)]
         node("produce events", ["1"])
         assert node("consume events --offset 1 --count 1") == ["1"]
+
+
+def test_restore_gives_the_reason_if_the_store_stalls_at_the_oldest_object(tmp_path):
+    ended = threading.Event()
+
+    class StallingHandler(CountingHandler):
+        def do_GET(self):
+            if self.key == key(0, 1) and self.headers["Range"] == "bytes=0-0":
+                ended.wait()
+            else:
+                super().do_GET()
+
+    stored = make_tier(2)
+    stored[key(1, 2)] = bytes(len(stored[key(1, 2)]))
+    with node_with(tmp_path, stored) as (node, store):
+        store.RequestHandlerClass = StallingHandler
+        try:
+            node(f"restore {SOURCE}", code=1)
+        finally:
+            ended.set()
+        assert "still being loaded" in node.notes
 
 
 def test_uploads_continue_after_the_old_cluster_has_deleted_all_adopted_objects(tmp_path):
