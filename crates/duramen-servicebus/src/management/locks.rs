@@ -170,18 +170,40 @@ impl Call<'_> {
             if part.is_empty() {
                 break;
             }
-            for name in part.into_iter().take(top - names.len()) {
-                skip = skip.saturating_add(1);
-                // Sessions come and go between the calls.
-                if !names.contains(&name) {
-                    names.push(name);
-                }
-            }
+            skip = skip.saturating_add(fill_page(&mut names, part, top));
         }
         let next = i32::try_from(skip).unwrap_or(i32::MAX);
         let names: Vec<_> =
             names.iter().map(|it| Value::from(&*String::from_utf8_lossy(it))).collect();
         Ok((!names.is_empty())
             .then(|| map([("skip", next.into()), ("sessions-ids", Value::Array(Array(names)))])))
+    }
+}
+
+/// Adds a part to a page of at most `top` names. Returns how many names of the part were read.
+fn fill_page(page: &mut Vec<Vec<u8>>, mut part: Vec<Vec<u8>>, top: usize) -> usize {
+    part.truncate(top - page.len());
+    let used = part.len();
+    // Sessions come and go between the parts.
+    part.retain(|name| !page.contains(name));
+    page.extend(part);
+    used
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn names(letters: &str) -> Vec<Vec<u8>> {
+        letters.bytes().map(|it| vec![it]).collect()
+    }
+
+    #[test]
+    fn session_that_has_shifted_into_the_next_part_is_named_once() {
+        let mut page = names("bc");
+        assert_eq!(fill_page(&mut page, names("cd"), 4), 2);
+        assert_eq!(page, names("bcd"));
+        assert_eq!(fill_page(&mut page, names("ef"), 4), 1);
+        assert_eq!(page, names("bcde"));
     }
 }
