@@ -5,6 +5,7 @@ Each test runs only if the variable with its size is set: see docs/internals/cli
 
 import contextlib
 import errno
+import json
 import os
 import shutil
 import subprocess
@@ -127,6 +128,21 @@ def test_versions_are_mixed_until_the_upgrade_is_finalized(tmp_path):
                 with pytest.raises(AssertionError, match="feature level|newer version"):
                     restart_each(servers, [1], older)
                 servers.start([1])
+
+
+def test_console_counts_all_leaders_while_versions_are_mixed(tmp_path):
+    def leaders():
+        return [it["leaders"] for it in json.loads(servers.page(1, "/v1/nodes", tls=False)[1])["nodes"]]
+
+    older = os.environ.get("DURAMEN_OLDER") or pytest.skip("DURAMEN_OLDER is not set")
+    with Servers(tmp_path, 3) as servers:
+        servers.start(servers.ids, mode="off", program=older)
+        servers.stop([1])
+        servers.start([1], mode="off")
+        # Only a replica knows its leader, so node 1 cannot count those of the others.
+        servers.run("topic create single --partitions 6 --replicas 1", login="")
+        wait_for(lambda: sum(leaders()) == 6, "leaders are missing")
+        assert leaders()[0] < 6
 
 
 def test_many_partitions(tmp_path):
