@@ -12,22 +12,13 @@ use duramen_env::planted::Planted;
 use serde_json::{Value, json};
 
 use crate::campaign::{Figures, Finding, progress};
+use crate::simulation::Load;
 
 /// A program that detects bugs with one seed at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Detector {
-    /// Simulates a whole cluster.
-    Simulation,
-    /// Simulates a whole cluster with a queue.
-    QueueSimulation,
-    /// Simulates a whole cluster with transactions and compaction.
-    TransactionSimulation,
-    /// Simulates a whole cluster with many features and changing settings.
-    MixedSimulation,
-    /// The simulation with AMQP clients.
-    AmqpSimulation,
-    /// The simulation with Service Bus clients.
-    ServiceBusSimulation,
+    /// Simulates a whole cluster, with this load or with drawn ones.
+    Simulation(Option<Load>),
     /// Tests power failures and failing calls at every point of a trace of all durable data.
     CrashPoints,
     /// Damages a few hundred files.
@@ -50,8 +41,7 @@ impl Detector {
             | Planted::ReuseJournalEarly
             | Planted::TruncateJournaledFrames => Self::CrashPoints,
             Planted::TruncateOnBadChecksum => Self::Corruption,
-            Planted::AcknowledgeBeforeSync
-            | Planted::CountCopiesAsRecords
+            Planted::CountCopiesAsRecords
             | Planted::RepeatSlowAppends
             | Planted::FetchPastLostMarker
             | Planted::IgnoreHungDisk
@@ -63,13 +53,14 @@ impl Detector {
             | Planted::CopyWithSendersRights
             | Planted::DropWaitingElections
             | Planted::UseClosedFile
-            | Planted::FinalizeDespiteOldNodes
+            | Planted::FinalizeDespiteOldNodes => Self::Simulation(None),
+            Planted::AcknowledgeBeforeSync
             | Planted::ServeAboveHighWatermark
             | Planted::ForgetProducers
             | Planted::ReuseReplicaId
             | Planted::VoteWhenDamaged
             | Planted::ForgetVote
-            | Planted::AcknowledgeWithoutMajority => Self::Simulation,
+            | Planted::AcknowledgeWithoutMajority => Self::Simulation(Some(Load::Records)),
             Planted::TrimWithoutCarry
             | Planted::CheckpointWithoutLedger
             | Planted::SendBeforeCommit
@@ -80,26 +71,26 @@ impl Detector {
             | Planted::UnlockKeyOnRetry
             | Planted::NewSequenceAtTakeover
             | Planted::ClockInApply
-            | Planted::LoseWakeup => Self::QueueSimulation,
+            | Planted::LoseWakeup => Self::Simulation(Some(Load::Queue)),
             Planted::IgnoreOpenTransactions
             | Planted::CheckpointWithoutTransactions
             | Planted::FinishWithoutMarkers
             | Planted::CompactOpenTransactions
             | Planted::CompactByAbortedRecords
-            | Planted::RemoveTombstonesEarly => Self::TransactionSimulation,
+            | Planted::RemoveTombstonesEarly => Self::Simulation(Some(Load::Transactions)),
             Planted::KeepLedgerEntries
             | Planted::TrustStaleMetadata
             | Planted::TrimBeforeUpload
             | Planted::CommitUnverifiedUpload
             | Planted::SkipFailedColdRead
             | Planted::CampaignOnlyAsEffectiveVoter
-            | Planted::BackupIgnoresNeededRecords => Self::MixedSimulation,
+            | Planted::BackupIgnoresNeededRecords => Self::Simulation(Some(Load::Mixed)),
             Planted::ConfirmBeforeStore
             | Planted::DiscardBeforeCopy
             | Planted::KeepBinding
-            | Planted::KeepExclusiveQueues => Self::AmqpSimulation,
+            | Planted::KeepExclusiveQueues => Self::Simulation(Some(Load::Amqp)),
             Planted::ForgetSessionLocks | Planted::AcceptOldSessionToken => {
-                Self::ServiceBusSimulation
+                Self::Simulation(Some(Load::ServiceBus))
             }
         }
     }
@@ -107,12 +98,7 @@ impl Detector {
     /// Returns its name in `cargo xtask` commands.
     const fn name(self) -> &'static str {
         match self {
-            Self::Simulation
-            | Self::QueueSimulation
-            | Self::TransactionSimulation
-            | Self::AmqpSimulation
-            | Self::ServiceBusSimulation
-            | Self::MixedSimulation => "sim",
+            Self::Simulation(_) => "sim",
             Self::CrashPoints => "crashpoints",
             Self::Corruption => "corrupt",
         }
@@ -122,12 +108,10 @@ impl Detector {
     fn arguments(self, seed: u64) -> Vec<String> {
         let seed = seed.to_string();
         let words: &[&str] = match self {
-            Self::Simulation => &["run", &seed],
-            Self::QueueSimulation => &["run", &seed, "--queue"],
-            Self::TransactionSimulation => &["run", &seed, "--transactions"],
-            Self::MixedSimulation => &["run", &seed, "--mixed"],
-            Self::AmqpSimulation => &["run", &seed, "--amqp"],
-            Self::ServiceBusSimulation => &["run", &seed, "--servicebus"],
+            Self::Simulation(None) => &["run", &seed],
+            Self::Simulation(Some(load)) => {
+                return vec!["run".to_owned(), seed, format!("--{}", load.name())];
+            }
             Self::CrashPoints => &["--traces", "1", "--stop", "--seed", &seed],
             Self::Corruption => &["--files", FILES, "--stop", "--seed", &seed],
         };
@@ -137,15 +121,8 @@ impl Detector {
     /// Returns the command that runs one seed.
     fn repeat(self, seed: u64) -> String {
         match self {
-            Self::Simulation => format!("cargo xtask sim --seeds 1 --from {seed}"),
-            Self::QueueSimulation => format!("cargo xtask sim --seeds 1 --from {seed} --queue"),
-            Self::TransactionSimulation => {
-                format!("cargo xtask sim --seeds 1 --from {seed} --transactions")
-            }
-            Self::MixedSimulation => format!("cargo xtask sim --seeds 1 --from {seed} --mixed"),
-            Self::AmqpSimulation => format!("cargo xtask sim --seeds 1 --from {seed} --amqp"),
-            Self::ServiceBusSimulation => {
-                format!("cargo xtask sim --seeds 1 --from {seed} --servicebus")
+            Self::Simulation(_) => {
+                format!("cargo xtask sim --seeds 1 --from {}", self.arguments(seed)[1..].join(" "))
             }
             Self::CrashPoints | Self::Corruption => {
                 format!("cargo xtask {} {}", self.name(), self.arguments(seed).join(" "))

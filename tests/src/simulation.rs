@@ -2,7 +2,7 @@
 //! on simulated disks, clocks and networks, with all kinds of faults.
 //!
 //! ```text
-//! seed ─▶ plan ─▶ nodes, clients ──▶ faults (60 s and more) ──▶ healing ──▶ rest ──▶ final read
+//! seed ─▶ plan ─▶ nodes, clients ──▶ faults and a sickness ───▶ healing ──▶ rest ──▶ final read
 //!                     │ events             ▲                                             │
 //!                     ▼                    │ between steps                               ▼
 //!                  witness              injector                             dumps ─▶ checker
@@ -11,17 +11,23 @@
 //! process can run only one seed, because the random state of some libraries is not reset.
 
 mod clients;
+mod cost;
 mod dumps;
 mod fault;
 mod group_book;
 mod injector;
+mod load;
 mod mixed;
 mod network;
 mod node;
 mod outcome;
 mod plan;
+mod progress;
+mod reading;
 mod rng;
+mod second_life;
 mod sweep;
+mod wires;
 mod witness;
 mod world;
 
@@ -30,6 +36,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use duramen_checker::Options;
+use duramen_env::rare::Rare;
 use turmoil::Sim;
 
 use injector::{CLIENT_HOSTS, Injector};
@@ -40,13 +47,13 @@ use world::{Phase, World};
 
 pub use fault::{Count, FaultKind, Tally};
 pub use injector::Losses;
+pub use load::{Load, Preset};
 pub use outcome::{Outcome, RunFigures};
-pub use plan::Load;
 pub use sweep::{Sweep, sweep};
 pub(crate) use world::EPOCH;
 
 /// Maximum simulated time of a run.
-const DURATION_MAX: Duration = Duration::from_secs(400);
+const DURATION_MAX: Duration = Duration::from_secs(600);
 
 /// Capacity of a connection's receive buffer, in packets.
 const TCP_CAPACITY: usize = 65_536;
@@ -58,20 +65,19 @@ pub static VIRTUAL_NANOS: AtomicU64 = AtomicU64::new(0);
 /// Any failure of a simulated host or client.
 pub type SimError = Box<dyn std::error::Error>;
 
-/// Runs one seed with faults of these kinds only. `keep_trace` keeps its events.
+/// Runs one seed. `keep_trace` keeps its events.
 #[must_use]
-pub fn run(seed: u64, load: Load, kinds: &[FaultKind], keep_trace: bool) -> Outcome {
-    let plan = match load {
-        Load::Records => Plan::draw(seed, kinds),
-        Load::Queue => Plan::draw_queue(seed, kinds),
-        Load::Group => Plan::draw_group(seed, kinds),
-        Load::Transactions => Plan::draw_transactions(seed, kinds),
-        Load::Mixed => Plan::draw_mixed(seed),
-        Load::ServiceBus => Plan::draw_servicebus(seed, kinds),
-        Load::Amqp => Plan { load: Load::Amqp, ..Plan::draw_queue(seed, kinds) },
-    };
+pub fn run(seed: u64, preset: &Preset, keep_trace: bool) -> Outcome {
+    let plan = Plan::draw(seed, preset);
+    if plan.has(Load::DifferentNodes) {
+        return match crate::different_nodes::run(seed) {
+            Ok(figures) => Outcome { seed, figures, ..Outcome::default() },
+            Err(error) => Outcome { seed, findings: vec![error.to_string()], ..Outcome::default() },
+        };
+    }
     duramen_raft::seed_elections(plan.seed);
     let world = World::new(plan, keep_trace);
+    world.note(format_args!("{:?}", world.plan));
     let hearing = Rc::clone(&world);
     duramen_env::witness::set_witness(Some(Box::new(move |group, replica, event| {
         hearing.note(format_args!("{replica} of {group} {event:?}"));
@@ -82,16 +88,12 @@ pub fn run(seed: u64, load: Load, kinds: &[FaultKind], keep_trace: bool) -> Outc
     })));
     let nodes: Vec<_> =
         (1..=world.plan.nodes).map(|number| Node::new(&world.plan, number)).collect();
-    if load == Load::Mixed {
-        let losses = mixed::run(&world, nodes);
-        return outcome(&world, losses);
-    }
-    let (losses, nodes) = simulate(&world, nodes);
+    let losses = if world.plan.has(Load::Mixed) {
+        mixed::run(&world, nodes)
+    } else {
+        simulate(&world, nodes)
+    };
     duramen_env::witness::set_witness(None);
-    if !world.is_violated() {
-        dumps::take(&world, &nodes);
-        judge(&world);
-    }
     outcome(&world, losses)
 }
 
@@ -116,7 +118,7 @@ fn build(world: &Rc<World>, nodes: &[Rc<Node>]) -> (Sim<'static>, Network) {
 }
 
 /// Runs the simulation until all clients have finished or a guarantee is violated.
-fn simulate(world: &Rc<World>, nodes: Vec<Rc<Node>>) -> (Losses, Vec<Rc<Node>>) {
+fn simulate(world: &Rc<World>, nodes: Vec<Rc<Node>>) -> Losses {
     let plan = &world.plan;
     let (mut sim, mut network) = build(world, &nodes);
     for (at, name) in CLIENT_HOSTS.into_iter().enumerate() {
@@ -126,21 +128,33 @@ fn simulate(world: &Rc<World>, nodes: Vec<Rc<Node>>) -> (Losses, Vec<Rc<Node>>) 
     let mut injector = Injector::new(world, nodes, network);
     step_through(world, &mut sim, &mut injector);
     let (losses, nodes) = injector.into_losses();
-    if plan.load == Load::Transactions && !world.is_violated() {
-        await_equal_payloads(world, &mut sim, &nodes);
+    settle(world, &mut sim, || dumps::different_payloads(world, &nodes));
+    settle(world, &mut sim, || cost::remains(world, &nodes));
+    if !world.is_violated() {
+        cost::check_totals(world, &nodes);
+        nodes.iter().for_each(|node| sim.crash(node.name.as_str()));
+        dumps::take(world, &nodes);
+        judge(world);
     }
-    (losses, nodes)
+    if !world.is_violated()
+        && plan.lost_at.is_some()
+        && let Err(error) = second_life::run(world, &mut sim, &nodes)
+    {
+        world.violated(format!("after the loss of the cluster: {error}"));
+    }
+    losses
 }
 
-/// Lets the nodes run until all replicas of each partition have been compacted alike.
-fn await_equal_payloads(world: &World, sim: &mut Sim<'_>, nodes: &[Rc<Node>]) {
+/// Lets the nodes run until their background work has solved a problem.
+fn settle(world: &World, sim: &mut Sim<'_>, problem: impl Fn() -> Option<String>) {
     let deadline = sim.elapsed() + world::CONVERGE_WITHIN;
-    while let Some(key) = dumps::different_payloads(world, nodes) {
+    while !world.is_violated()
+        && let Some(problem) = problem()
+    {
         let until = sim.elapsed() + Duration::from_secs(1);
         while sim.elapsed() < until {
             if step(sim).is_err() || until > deadline {
-                return world
-                    .violated(format!("the replicas of key {key} have different payloads"));
+                return world.violated(problem);
             }
         }
     }
@@ -186,14 +200,7 @@ fn outcome(world: &World, losses: Losses) -> Outcome {
     let figures = RunFigures {
         virtual_ms: millis(world.now()),
         faults_ms: millis(faults),
-        acknowledged: if matches!(
-            world.plan.load,
-            Load::Queue | Load::Transactions | Load::Mixed | Load::Amqp | Load::ServiceBus
-        ) {
-            world.acknowledged.get()
-        } else {
-            counts.acknowledged
-        },
+        acknowledged: world.acknowledged.get().max(counts.acknowledged),
         refused: counts.refused,
         unknown: counts.unknown,
         read: counts.read,
@@ -204,6 +211,7 @@ fn outcome(world: &World, losses: Losses) -> Outcome {
         leaders: witness.leaders,
         truncations: witness.truncations,
         group: world.group.counts.take(),
+        branches: Rare::ALL.iter().map(|it| (format!("{it:?}"), it.count())).collect(),
     };
     let trace = world.trace.borrow();
     Outcome {

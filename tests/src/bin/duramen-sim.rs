@@ -1,21 +1,23 @@
 //! Runs simulated clusters: one seed, or many seeds in separate processes.
 
+use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::process::ExitCode;
 use std::sync::atomic::Ordering;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{
+    Arg, ArgAction, ArgMatches, Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand,
+};
 use duramen_tests::campaign;
-use duramen_tests::different_nodes;
 use duramen_tests::guard;
-use duramen_tests::simulation::{self, FaultKind, Load, Outcome, Sweep};
+use duramen_tests::simulation::{self, FaultKind, Load, Preset, Sweep};
 use rustix::process::{Resource, Rlimit};
 use rustix::time::ClockId;
 
 /// Maximum CPU time for one seed, in seconds. The system then ends the process.
 const CPU_MAX_S: u64 = 300;
 
-/// Simulates clusters with random faults chosen by a seed.
+/// Simulates clusters whose settings, loads and faults a seed chooses.
 #[derive(Parser)]
 #[command(after_help = "Examples:
   duramen-sim run 7 --trace
@@ -38,17 +40,8 @@ enum Command {
 struct Run {
     /// The seed.
     seed: u64,
-    /// Inject only faults of these kinds, separated by commas; `none` disables all faults.
-    #[arg(long, value_name = "LIST")]
-    faults: Option<String>,
-    /// Instead of random faults, administer and upgrade a cluster of different nodes while each
-    /// node in turn is missing.
-    #[arg(long, conflicts_with = "faults")]
-    different_nodes: bool,
-    #[command(flatten)]
-    load: LoadArguments,
     /// Print every event.
-    #[arg(long, conflicts_with = "different_nodes")]
+    #[arg(long)]
     trace: bool,
     /// Print the results as one JSON object.
     #[arg(long)]
@@ -67,15 +60,6 @@ struct SweepArguments {
     /// The first seed.
     #[arg(long, default_value_t = 1)]
     from: u64,
-    /// Inject only faults of these kinds, separated by commas.
-    #[arg(long, value_name = "LIST")]
-    faults: Option<String>,
-    /// Instead of random faults, administer and upgrade a cluster of different nodes while each
-    /// node in turn is missing.
-    #[arg(long, conflicts_with = "faults")]
-    different_nodes: bool,
-    #[command(flatten)]
-    load: LoadArguments,
     /// Number of parallel processes [default: number of cores].
     #[arg(long)]
     jobs: Option<usize>,
@@ -84,41 +68,36 @@ struct SweepArguments {
     json: bool,
 }
 
-#[derive(Args)]
-struct LoadArguments {
-    /// Use a queue with unreliable workers as the load.
-    #[arg(long, conflicts_with = "different_nodes")]
-    queue: bool,
-    /// Use a consumer group with patterns, static members, resets and recreated topics as the load.
-    #[arg(long, conflicts_with_all = ["different_nodes", "queue"])]
-    group: bool,
-    /// Use Kafka transactions that write to a plain and to a compacted topic as the load.
-    #[arg(long, conflicts_with_all = ["different_nodes", "queue", "group"])]
-    transactions: bool,
-    /// Use retention, compaction, transactions, a queue, backups and moves at once, with changing
-    /// settings and aimed faults.
-    #[arg(long, conflicts_with_all = ["different_nodes", "faults", "queue", "group", "transactions"])]
-    mixed: bool,
-    /// Use AMQP clients that declare, bind, publish, consume and delete as the load.
-    #[arg(long, conflicts_with_all = ["different_nodes", "queue", "group", "transactions", "mixed"])]
-    amqp: bool,
-    /// Use Service Bus clients with sessions and transactions as the load.
-    #[arg(long, conflicts_with_all = ["different_nodes", "queue", "group", "transactions", "mixed", "amqp"])]
-    servicebus: bool,
+/// Adds the options that fix a part of the plan.
+fn with_presets(command: clap::Command) -> clap::Command {
+    let faults = Arg::new("faults")
+        .long("faults")
+        .value_name("LIST")
+        .help("Inject only faults of these kinds, separated by commas, or `none`");
+    let loads = Load::ALL.iter().map(|load| {
+        let flag = Arg::new(load.name()).long(load.name()).action(ArgAction::SetTrue);
+        let others = Load::ALL.iter().filter(|other| *other != load).map(|other| other.name());
+        if load.is_scripted() {
+            flag.conflicts_with_all(others).conflicts_with("faults")
+        } else {
+            flag
+        }
+    });
+    command
+        .arg(faults)
+        .next_help_heading("Loads instead of drawn ones (see RELIABILITY.md)")
+        .args(loads)
 }
 
-impl LoadArguments {
-    const fn chosen(&self) -> Load {
-        match (self.queue, self.group, self.transactions, self.mixed) {
-            (true, ..) => Load::Queue,
-            (_, true, ..) => Load::Group,
-            (.., true, _) => Load::Transactions,
-            (.., true) => Load::Mixed,
-            _ if self.amqp => Load::Amqp,
-            _ if self.servicebus => Load::ServiceBus,
-            _ => Load::Records,
-        }
+fn preset(matches: &ArgMatches) -> Result<Preset, String> {
+    let (_, options) = matches.subcommand().ok_or("a command is required")?;
+    let mut loads: BTreeSet<Load> =
+        Load::ALL.iter().copied().filter(|it| options.get_flag(it.name())).collect();
+    if loads.is_empty() && std::env::var_os("DURAMEN_SIM_KAFKA").is_some() {
+        loads.insert(Load::Kafka);
     }
+    let faults = options.get_one::<String>("faults").map(|list| kinds(list)).transpose()?;
+    Ok(Preset { loads, faults })
 }
 
 fn main() -> ExitCode {
@@ -128,19 +107,20 @@ fn main() -> ExitCode {
             .with_writer(std::io::stderr)
             .init();
     }
-    let done = match Cli::parse().command {
-        Command::Run(arguments) => run(&arguments),
-        Command::Sweep(arguments) => sweep(&arguments),
-    };
+    let matches = Cli::command().mut_subcommands(with_presets).get_matches();
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let done = preset(&matches).and_then(|preset| match cli.command {
+        Command::Run(arguments) => run(&arguments, &preset),
+        Command::Sweep(arguments) => sweep(&arguments, preset),
+    });
     done.unwrap_or_else(|reason| {
         campaign::progress(reason);
         ExitCode::from(2)
     })
 }
 
-/// Parses a list of fault kinds. Returns all kinds if there is no list.
-fn kinds(list: Option<&str>) -> Result<Vec<FaultKind>, String> {
-    let Some(list) = list else { return Ok(FaultKind::ALL.to_vec()) };
+/// Parses a list of fault kinds.
+fn kinds(list: &str) -> Result<Vec<FaultKind>, String> {
     if list == "none" {
         return Ok(Vec::new());
     }
@@ -152,20 +132,12 @@ fn kinds(list: Option<&str>) -> Result<Vec<FaultKind>, String> {
     list.split(',').map(parse).collect()
 }
 
-fn run(arguments: &Run) -> Result<ExitCode, String> {
+fn run(arguments: &Run, preset: &Preset) -> Result<ExitCode, String> {
     arguments.planted.as_deref().map_or(Ok(()), guard::plant)?;
     let limit = Rlimit { current: Some(CPU_MAX_S), maximum: Some(CPU_MAX_S + 5) };
     rustix::process::setrlimit(Resource::Cpu, limit).map_err(|error| error.to_string())?;
-    let kinds = kinds(arguments.faults.as_deref())?;
     let seed = arguments.seed;
-    let outcome = if arguments.different_nodes {
-        match different_nodes::run(seed) {
-            Ok(figures) => Outcome { seed, figures, ..Outcome::default() },
-            Err(error) => Outcome { seed, findings: vec![error.to_string()], ..Outcome::default() },
-        }
-    } else {
-        simulation::run(seed, arguments.load.chosen(), &kinds, arguments.trace)
-    };
+    let outcome = simulation::run(seed, preset, arguments.trace);
     let mut out = std::io::stdout().lock();
     let mut print = |line: &str| writeln!(out, "{line}").map_err(|error| error.to_string());
     for line in &outcome.trace {
@@ -222,19 +194,13 @@ fn cpu_ms() -> u64 {
     seconds * 1_000 + nanos / 1_000_000
 }
 
-fn sweep(arguments: &SweepArguments) -> Result<ExitCode, String> {
-    let faults = match arguments.faults.as_deref() {
-        None => Vec::new(),
-        list => kinds(list)?,
-    };
+fn sweep(arguments: &SweepArguments, preset: Preset) -> Result<ExitCode, String> {
     let cores = || std::thread::available_parallelism().map_or(1, usize::from);
     let sweep = Sweep {
         program: std::env::current_exe().map_err(|error| error.to_string())?,
         seeds: arguments.seeds,
         from: arguments.from,
-        faults,
-        different_nodes: arguments.different_nodes,
-        load: arguments.load.chosen(),
+        preset,
         jobs: arguments.jobs.unwrap_or_else(cores),
     };
     let (figures, findings) = simulation::sweep(&sweep).map_err(|error| error.to_string())?;

@@ -1,11 +1,15 @@
 //! The clients of a simulation. They use the real SDK and record all responses.
 
+mod admin;
 mod amqp;
+mod backlog;
 mod consumer;
+mod doctor;
 mod group;
 mod kafka;
 mod member;
 mod phases;
+mod probes;
 mod producer;
 mod queue;
 mod servicebus;
@@ -17,10 +21,13 @@ use std::time::Duration;
 
 use duramen_client::{Client, ClientOptions, Producer};
 use duramen_env::{Env, SimDisk, TokioClock};
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 
+pub(super) use self::kafka::committed::read_like_kafka;
 pub(super) use self::kafka::session::Session;
 use super::SimError;
-use super::plan::Load;
+use super::load::Load;
 use super::world::{EPOCH, World};
 use crate::workload::{Recorder, Writer};
 
@@ -45,19 +52,26 @@ pub(super) async fn run(world: Rc<World>, host: usize) -> Result<(), SimError> {
     for at in (0..world.plan.members.len()).filter(|at| mine(*at)) {
         actors.push(Box::pin(member::run(Rc::clone(&world), at)));
     }
-    if host == 1 && world.plan.has_kafka {
+    if host == 1 && world.plan.has(Load::Kafka) {
         actors.push(Box::pin(kafka::run(Rc::clone(&world))));
     }
-    if world.plan.load == Load::Group {
+    if world.plan.has(Load::Group) {
         actors.push(Box::pin(group::run(Rc::clone(&world), host)));
     }
     if host == 0 {
         actors.push(Box::pin(phases::run(Rc::clone(&world))));
     } else {
-        actors.push(Box::pin(phases::run_admin(Rc::clone(&world))));
+        actors.push(Box::pin(admin::run(Rc::clone(&world))));
+        actors.push(Box::pin(probes::run(Rc::clone(&world))));
+        actors.push(Box::pin(doctor::run(Rc::clone(&world))));
     }
-    futures::future::join_all(actors).await;
+    together(actors).await;
     Ok(())
+}
+
+/// Runs futures to their ends. Unlike a `join`, it polls only those that were woken.
+async fn together<F: Future<Output = ()>>(futures: impl IntoIterator<Item = F>) {
+    FuturesUnordered::from_iter(futures).collect().await
 }
 
 /// Creates the environment of one client.
@@ -66,7 +80,7 @@ pub(super) fn env(world: &World, client: u64) -> Env {
     let started = i64::try_from(world.now().as_millis()).unwrap_or(i64::MAX);
     let clock = TokioClock::new(EPOCH.saturating_add_millis(started));
     let seed = world.plan.seed.wrapping_mul(37).wrapping_add(client).rotate_left(9);
-    Env::sim(seed, &disk, Arc::new(clock))
+    Env { net: Arc::new(world.wires.clone()), ..Env::sim(seed, &disk, Arc::new(clock)) }
 }
 
 /// Connects as soon as a node is available. Returns `None` when the run is over.
@@ -80,7 +94,10 @@ pub(super) async fn connect_to(world: &World, number: u64, seeds: &[String]) -> 
     loop {
         let options = ClientOptions { request_timeout: CALL_TIMEOUT, ..ClientOptions::new(seeds) };
         match Client::with_env(env.clone(), options).await {
-            Ok(client) => return Some(client),
+            Ok(client) => {
+                client.set_rack(world.plan.rack(number));
+                return Some(client);
+            }
             Err(_) if world.is_violated() => return None,
             Err(_) => tokio::time::sleep(RETRY).await,
         }

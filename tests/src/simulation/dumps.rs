@@ -10,6 +10,7 @@ use duramen_env::Disk;
 use duramen_log::{FrameHeader, JournalContent, VerifyReport};
 
 use super::node::{DATA, Node};
+use super::plan::{BALANCES, TRANSFERS};
 use super::world::World;
 
 /// Key for the metadata group, which is not a partition.
@@ -24,8 +25,8 @@ pub(super) fn take(world: &World, nodes: &[Rc<Node>]) {
     }
 }
 
-/// Returns a partition whose replicas have different payloads, or cannot be read.
-pub(super) fn different_payloads(world: &World, nodes: &[Rc<Node>]) -> Option<u32> {
+/// Describes a partition with transactions whose replicas have different payloads, or cannot be read.
+pub(super) fn different_payloads(world: &World, nodes: &[Rc<Node>]) -> Option<String> {
     let payloads = |(node, dir): &(&Rc<Node>, PathBuf)| {
         let (disk, mut all): (Arc<dyn Disk>, _) = (Arc::new(node.disk.clone()), Vec::new());
         let journal = JournalContent::read(&node.disk, Path::new(DATA)).ok()?;
@@ -36,11 +37,19 @@ pub(super) fn different_payloads(world: &World, nodes: &[Rc<Node>]) -> Option<u3
         report.is_ok().then_some(all)
     };
     let mut partitions = directories(world, nodes);
-    partitions.retain(|key, replicas| {
-        let found: Vec<_> = replicas.iter().map(payloads).collect();
-        *key != METADATA_KEY && found.iter().any(|it| it.is_none() || *it != found[0])
+    partitions.retain(|key, _| {
+        let topic = world.keys.borrow().get(*key as usize).map(|it| &world.plan.topics[it.topic]);
+        // The replicas of a tiered topic delete their segments at different times.
+        topic.is_some_and(|it| [BALANCES, TRANSFERS].contains(&it.name.as_str()) && !it.is_tiered())
     });
-    partitions.into_keys().next()
+    partitions.retain(|_, replicas| {
+        let found: Vec<_> = replicas.iter().map(payloads).collect();
+        found.iter().any(|it| it.is_none() || *it != found[0])
+    });
+    partitions
+        .into_keys()
+        .next()
+        .map(|key| format!("the replicas of key {key} have different payloads"))
 }
 
 /// Returns the replicas of each key.

@@ -53,11 +53,33 @@ pub enum FaultKind {
     Wipe,
     /// Flips a bit in the durable data of a replica. Only one fault per run may destroy data.
     BitFlip,
+    /// Kills a process, and restarts it only when the fault ends.
+    Stop,
+    /// Lets a process hand over and stop, and starts it again.
+    Restart,
+    /// Restarts a node of an earlier release with the newest feature level.
+    Upgrade,
+    /// Lets a node's peer port refuse connections, while its own connections work.
+    RefusePeers,
+    /// Limits the bytes per second that a node receives from the others.
+    NarrowLink,
+    /// Limits the bytes per second that a disk makes durable.
+    NarrowDisk,
+    /// Lets no sync of a disk end.
+    HungDisk,
+    /// Fails all requests to the store.
+    StoreDown,
+    /// Delays the requests to the store, and fails many.
+    StoreThrottled,
+    /// Restarts one or all nodes with an empty store, and later with the right one.
+    WrongStore,
+    /// Lets the store deny new catalogs until the faults end.
+    CatalogDenied,
 }
 
 impl FaultKind {
     /// All kinds.
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 34] = [
         Self::CutMinority,
         Self::CutLeader,
         Self::CutRing,
@@ -81,6 +103,17 @@ impl FaultKind {
         Self::Join,
         Self::Wipe,
         Self::BitFlip,
+        Self::Stop,
+        Self::Restart,
+        Self::Upgrade,
+        Self::RefusePeers,
+        Self::NarrowLink,
+        Self::NarrowDisk,
+        Self::HungDisk,
+        Self::StoreDown,
+        Self::StoreThrottled,
+        Self::WrongStore,
+        Self::CatalogDenied,
     ];
 
     /// Returns the name on command lines and in results, such as `power-all`.
@@ -110,6 +143,17 @@ impl FaultKind {
             Self::Join => "join",
             Self::Wipe => "wipe",
             Self::BitFlip => "bit-flip",
+            Self::Stop => "stop",
+            Self::Restart => "restart",
+            Self::Upgrade => "upgrade",
+            Self::RefusePeers => "refuse-peers",
+            Self::NarrowLink => "narrow-link",
+            Self::NarrowDisk => "narrow-disk",
+            Self::HungDisk => "hung-disk",
+            Self::StoreDown => "store-down",
+            Self::StoreThrottled => "store-throttled",
+            Self::WrongStore => "wrong-store",
+            Self::CatalogDenied => "catalog-denied",
         }
     }
 

@@ -3,20 +3,27 @@
 
 mod loss;
 mod power;
+mod slow;
 mod start;
+mod store;
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
+use duramen_env::panics::lock;
+use duramen_env::store::StoreFaults;
 use duramen_env::{CrashMode, SimDisk};
 use duramen_types::NodeId;
 use turmoil::Sim;
 
+use self::slow::NarrowDisk;
+use super::cost::Costs;
 use super::fault::FaultKind;
 use super::network::Network;
 use super::node::{self, Node};
 use super::plan::Episode;
+use super::progress;
 use super::rng::Rng;
 use super::world::{KeyName, Phase, World};
 
@@ -32,6 +39,9 @@ const OPEN_AFTER: Duration = Duration::from_millis(1_500);
 
 /// How long a planned power failure waits for its condition.
 const TRAP_FOR: Duration = Duration::from_secs(4);
+
+/// How often progress and costs are checked.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Counters for the nodes of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -58,6 +68,10 @@ pub(super) struct Injector {
     next_episode: usize,
     isolation: Option<Episode>,
     began: Duration,
+    calm_at: Option<Duration>,
+    lost_at: Option<Duration>,
+    checked_at: Duration,
+    costs: Costs,
     pending_cut: Option<PendingCut>,
     watched: Vec<Watched>,
     /// The node with a flipped bit, and the number of its starts at that time.
@@ -79,6 +93,14 @@ enum Undo {
     Capacity(Rc<Node>),
     Slow(Rc<Node>),
     Clock(Rc<Node>),
+    Hang(Rc<Node>),
+    NarrowDisk(NarrowDisk),
+    NarrowLink(Rc<Node>),
+    Refusal(Rc<Node>),
+    StoreDown,
+    StoreFaults,
+    CatalogDenial,
+    WrongStore(Vec<Rc<Node>>),
 }
 
 /// A planned power failure that waits for its condition.
@@ -110,6 +132,10 @@ impl Injector {
             next_episode: 0,
             isolation: world.plan.isolation,
             began: Duration::ZERO,
+            calm_at: world.plan.sickness.map(|it| it.calm_at),
+            lost_at: world.plan.lost_at,
+            checked_at: Duration::ZERO,
+            costs: Costs::default(),
             pending_cut: None,
             watched: Vec::new(),
             flipped: None,
@@ -135,6 +161,11 @@ impl Injector {
         self.world.set_outside(now);
         self.supervise(sim, now);
         self.world.check_phase(now);
+        if now >= self.checked_at + CHECK_INTERVAL {
+            self.checked_at = now;
+            progress::check(&self.world);
+            self.costs.check(&self.world, &self.nodes);
+        }
         if self.world.phase.get() != Phase::Faults {
             return;
         }
@@ -142,6 +173,14 @@ impl Injector {
             self.began = now;
         }
         self.trigger_pending_cut(sim, now);
+        self.pace_disks(now);
+        if self.calm_at.take_if(|at| self.began + *at <= now).is_some() {
+            self.end_faults(sim, now);
+        }
+        if self.lost_at.take_if(|at| self.began + *at <= now).is_some() {
+            self.world.note("the bucket is copied for a restore");
+            self.world.legacy.borrow_mut().objects = self.world.store.objects();
+        }
         let mut at = 0;
         while at < self.active.len() {
             if self.active[at].until <= now {
@@ -183,7 +222,15 @@ impl Injector {
             let failure = node.failure.borrow_mut().take();
             if let Some(reason) = failure {
                 self.world.note(format_args!("{} stopped: {reason}", node.name));
-                self.losses.stopped += 1;
+                if !node.must_stop.get() {
+                    self.losses.stopped += 1;
+                    if !node.may_fail.get() {
+                        self.world.violated(format!(
+                            "{} has stopped without a fault: {reason}",
+                            node.name
+                        ));
+                    }
+                }
                 sim.crash(node.name.as_str());
                 node.disk.kill();
                 let wait = Duration::from_millis(self.rng.of(200..=1_500));
@@ -261,11 +308,20 @@ impl Injector {
             Undo::Capacity(node) => node.restore_disk_size(),
             Undo::Slow(node) => node.delays.set_slow_ms(0),
             Undo::Clock(node) => node.set_skew_ms(0),
+            Undo::Hang(node) => node.delays.set_hanging(false),
+            Undo::NarrowDisk(disk) => disk.node.delays.set_slow_ms(0),
+            Undo::NarrowLink(node) => {
+                lock(&self.world.wires.to(&node.name)).bytes_per_second = None
+            }
+            Undo::Refusal(node) => lock(&self.world.wires.to(&node.name)).refuses_peers = false,
+            Undo::StoreDown => self.world.store.set_down(false),
+            Undo::StoreFaults => self.world.store.set_faults(StoreFaults::default()),
+            Undo::CatalogDenial => self.world.store.deny_creation(None),
+            Undo::WrongStore(nodes) => store::switch(sim, nodes, None),
         }
     }
 
-    /// Ends all faults. From now on, everything must recover.
-    fn heal(&mut self, sim: &mut Sim<'_>, now: Duration) {
+    fn end_faults(&mut self, sim: &mut Sim<'_>, now: Duration) {
         for over in std::mem::take(&mut self.active) {
             self.undo(sim, &over.undo);
         }
@@ -280,6 +336,11 @@ impl Injector {
             }
         }
         self.watched.retain(|watched| watched.hit_at.is_some());
+    }
+
+    /// Ends all faults. From now on, everything must recover.
+    fn heal(&mut self, sim: &mut Sim<'_>, now: Duration) {
+        self.end_faults(sim, now);
         self.world.healed_at.set(now);
         self.world.enter(Phase::Healing);
     }

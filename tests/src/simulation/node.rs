@@ -6,20 +6,29 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_broker::{Broker, GroupOptions, NodeOptions, StartOptions};
+use duramen_broker::{Broker, GroupOptions, NodeOptions, StartOptions, TierOptions};
+use duramen_env::store::SimStore;
 use duramen_env::{Env, SimDelays, SimDisk, Tasks, TokioClock};
 use duramen_group::UniformSticky;
 use duramen_kafka::KafkaOptions;
 use duramen_types::{FeatureLevel, NodeId, PartitionId};
+use futures::future::LocalBoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, TryStreamExt as _};
 
 use super::SimError;
 use super::fault::FaultKind;
-use super::plan::{Load, NodePlan, Plan};
+use super::load::Load;
+use super::plan::{NodePlan, Plan};
+use super::wires::PeerPort;
 use super::world::{EPOCH, World};
 use crate::tiered::tier_options;
 
 /// Interval at which a node checks for requests of the test.
 const LOOK: Duration = Duration::from_millis(100);
+
+/// How long a stopping node waits until the others can do without it.
+const STOP_WAIT: Duration = Duration::from_secs(2);
 
 /// A node's data directory.
 pub(super) const DATA: &str = "/data";
@@ -44,6 +53,14 @@ pub(super) struct Node {
     clock: RefCell<Option<Arc<TokioClock>>>,
     skew_ms: Cell<i64>,
     boots: Cell<u64>,
+    /// The newest feature level that its next process supports.
+    pub(super) level: Cell<FeatureLevel>,
+    /// The store of its next process, if that is not the store of the world.
+    pub(super) other_store: RefCell<Option<SimStore>>,
+    /// Whether the process should hand over and stop.
+    pub(super) must_stop: Cell<bool>,
+    /// Whether a fault of its disk could make it stop by itself.
+    pub(super) may_fail: Cell<bool>,
     /// Why the process stopped.
     pub(super) failure: RefCell<Option<String>>,
     /// A partition whose leadership must be transferred.
@@ -66,6 +83,11 @@ impl Node {
             clock: RefCell::default(),
             skew_ms: Cell::default(),
             boots: Cell::default(),
+            // A node of an earlier version cannot join a cluster that was upgraded.
+            level: Cell::new(if number <= plan.nodes { plan.level } else { FeatureLevel::NEWEST }),
+            other_store: RefCell::default(),
+            must_stop: Cell::default(),
+            may_fail: Cell::new(plan.node(number).disk_bytes.is_some()),
             failure: RefCell::default(),
             hand_over: RefCell::default(),
             down_until: Cell::default(),
@@ -105,6 +127,7 @@ impl Node {
     fn env(&self, world: &World) -> Env {
         let boot = self.boots.get() + 1;
         self.boots.set(boot);
+        self.must_stop.set(false);
         let started = i64::try_from(world.now().as_millis()).unwrap_or(i64::MAX);
         let clock = Arc::new(TokioClock::new(EPOCH.saturating_add_millis(started)));
         clock.set_skew_millis(self.skew_ms.get() + self.plan.ahead_ms);
@@ -113,12 +136,16 @@ impl Node {
         // get a new identity.
         let seed = world.plan.seed.wrapping_mul(31).wrapping_add(self.number).rotate_left(20);
         let env = Env::sim(seed.wrapping_add(boot), &self.disk, clock);
-        Env { tasks: Tasks::delayed(self.delays.clone()), ..env }
+        Env {
+            tasks: Tasks::delayed(self.delays.clone()),
+            net: Arc::new(world.wires.clone()),
+            ..env
+        }
     }
 
     fn options(&self, world: &World) -> StartOptions {
         let plan = &world.plan;
-        let is_old = self.plan.starts_old && self.boots() <= 1;
+        let store = self.other_store.borrow().clone().unwrap_or_else(|| world.store.clone());
         StartOptions {
             node: NodeOptions {
                 id: self.id(),
@@ -133,16 +160,16 @@ impl Node {
                 } else {
                     String::new()
                 },
-                rack: String::new(),
+                rack: plan.rack(self.number),
                 version: "sim".to_owned(),
-                level: if is_old { FeatureLevel::BASE } else { FeatureLevel::NEWEST },
+                level: self.level.get(),
                 disk_reserve_bytes: DISK_RESERVE_BYTES,
                 balance_bytes_per_second: 0,
-                files_max: usize::MAX,
+                files_max: 4_096,
                 security: duramen_broker::SecurityOptions::default(),
-                scale: duramen_env::Scale::FULL,
+                scale: plan.scale,
                 snapshot_entries: Some(plan.snapshot_entries),
-                memory: duramen_broker::MemoryBudget::default(),
+                memory: plan.memory,
                 journal_bytes: Some(plan.journal_bytes),
             },
             groups: GroupOptions {
@@ -153,7 +180,9 @@ impl Node {
                 assignor: &UniformSticky,
             },
             compaction_bytes_per_second: duramen_broker::limits::COMPACTION_BYTES_PER_SECOND,
-            tier: world.has_tier().then(|| tier_options(&world.store)),
+            tier: plan
+                .tier_interval
+                .map(|interval| TierOptions { interval, ..tier_options(&store) }),
         }
     }
 }
@@ -172,7 +201,8 @@ pub(super) async fn run(world: Rc<World>, node: Rc<Node>) -> Result<(), SimError
 async fn serve(world: &World, node: &Node, env: &Env) -> Result<(), SimError> {
     let broker = Broker::open(env, node.options(world))?;
     let clients = Arc::from(env.net.listen("0.0.0.0:7650").await?);
-    let peers = Arc::from(env.net.listen("0.0.0.0:7652").await?);
+    let listener = env.net.listen("0.0.0.0:7652").await?;
+    let peers = Arc::new(PeerPort { listener, wire: world.wires.to(&node.name) });
     let serving =
         duramen_grpc::serve(env, clients, Arc::clone(&broker), std::future::pending::<()>());
     let kafka = async {
@@ -186,7 +216,7 @@ async fn serve(world: &World, node: &Node, env: &Env) -> Result<(), SimError> {
         Ok::<(), std::io::Error>(())
     };
     let amqp = async {
-        if !matches!(world.plan.load, Load::Amqp | Load::ServiceBus) {
+        if !world.plan.has(Load::Amqp) && !world.plan.has(Load::ServiceBus) {
             return std::future::pending().await;
         }
         let listener = Arc::from(env.net.listen("0.0.0.0:5672").await?);
@@ -201,22 +231,51 @@ async fn serve(world: &World, node: &Node, env: &Env) -> Result<(), SimError> {
         .await;
         Ok::<(), std::io::Error>(())
     };
+    let is_mixed = world.plan.has(Load::Mixed);
+    let catalogs = async {
+        // The scenes need times in which nothing changes the metadata, as a catalog does.
+        if !is_mixed {
+            Box::pin(duramen_server::write_catalogs_inline(
+                env,
+                &broker,
+                &format!("{}:7650", node.name),
+            ))
+            .await;
+        }
+        Ok(())
+    };
+    let probe = async {
+        if is_mixed && world.has_tier() {
+            world.probe.answer(node.number, &broker).await;
+        }
+        Ok(())
+    };
+    // Each part has its own waker here. In a `select`, each event would poll all of them.
+    let parts: Vec<LocalBoxFuture<'_, std::io::Result<()>>> = vec![
+        Box::pin(serving.map(Ok)),
+        Box::pin(kafka),
+        Box::pin(amqp),
+        Box::pin(catalogs),
+        Box::pin(probe),
+        Box::pin(obey(world, node, &broker).map(Ok)),
+    ];
     tokio::select! {
         biased;
         ran = broker.run(peers) => ran?,
-        () = serving => {}
-        served = kafka => served?,
-        served = amqp => served?,
-        () = hand_over(world, node, &broker) => {}
-        () = world.probe.answer(node.number, &broker), if world.has_tier() => {}
+        served = FuturesUnordered::from_iter(parts).try_collect::<()>() => served?,
     }
     Ok(())
 }
 
-/// Transfers the leadership of partitions on request.
-async fn hand_over(world: &World, node: &Node, broker: &Broker) {
+/// Stops the node, or transfers the leadership of partitions, on request.
+async fn obey(world: &World, node: &Node, broker: &Broker) {
     loop {
         tokio::time::sleep(LOOK).await;
+        if node.must_stop.get() {
+            broker.prepare_stop(Some(STOP_WAIT)).await;
+            broker.stop();
+            return;
+        }
         let Some(request) = node.hand_over.borrow_mut().take() else { continue };
         let caller = broker.gate().anonymous([0; 4].into());
         let (name, HandOver { topic, partition }) = (&node.name, request);

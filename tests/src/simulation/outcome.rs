@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::fault::Tally;
 use super::injector::Losses;
-use super::plan::Load;
+use super::plan::Plan;
 
 /// The result of a run.
 #[derive(Clone, Debug, Default)]
@@ -52,6 +52,8 @@ pub struct RunFigures {
     pub truncations: u64,
     /// How often each event happened in a changing group, or in transactions.
     pub group: BTreeMap<String, u64>,
+    /// How often each rare branch of the product was taken.
+    pub branches: BTreeMap<String, u64>,
 }
 
 macro_rules! fields {
@@ -75,16 +77,15 @@ impl RunFigures {
     /// Returns why a run does not count: too little load or too few faults. This indicates a
     /// defect of the test itself.
     #[must_use]
-    pub fn lacks(&self, kinds_allowed: usize, load: Load) -> Option<String> {
-        if u128::from(self.faults_ms) < load.faults_min().as_millis() {
+    pub(super) fn lacks(&self, plan: &Plan) -> Option<String> {
+        if u128::from(self.faults_ms) < plan.faults_for.as_millis() {
             return Some(format!("faults for only {} ms", self.faults_ms));
         }
-        if self.acknowledged < load.acknowledged_min() {
+        if self.acknowledged < plan.acknowledged_min {
             return Some(format!("only {} acknowledgements", self.acknowledged));
         }
         let kinds = self.faults.kinds();
-        (kinds < load.kinds_min().min(kinds_allowed))
-            .then(|| format!("only {kinds} kinds of fault"))
+        (kinds < plan.kinds_min).then(|| format!("only {kinds} kinds of fault"))
     }
 
     fn to_json(&self) -> Value {
@@ -94,6 +95,7 @@ impl RunFigures {
         let mut value = fields!(object);
         value["faults"] = self.faults.to_json();
         value["group"] = json!(self.group);
+        value["branches"] = json!(self.branches);
         value["losses"] = json!([
             self.losses.restarts,
             self.losses.stopped,
@@ -114,6 +116,7 @@ impl RunFigures {
         let losses = |at: usize| number(&value["losses"][at]);
         Self {
             group: serde_json::from_value(value["group"].clone()).unwrap_or_default(),
+            branches: serde_json::from_value(value["branches"].clone()).unwrap_or_default(),
             faults: Tally::from_json(&value["faults"]),
             losses: Losses {
                 restarts: losses(0),
@@ -165,6 +168,7 @@ mod tests {
             acknowledged: 2_000,
             truncations: 3,
             group: [("commits".to_owned(), 6)].into(),
+            branches: [("NodeIsBusy".to_owned(), 2)].into(),
             losses: Losses {
                 restarts: 4,
                 stopped: 3,

@@ -8,8 +8,9 @@ use futures::StreamExt as _;
 use serde_json::{Map, Value, json};
 
 use super::fault::{FaultKind, Tally};
+use super::load::Preset;
 use super::outcome::Outcome;
-use super::plan::Load;
+use super::plan::Plan;
 use crate::campaign::{Figures, Finding, progress};
 
 /// Maximum duration of a process. The seed then counts as failed.
@@ -21,6 +22,9 @@ const SAID_BYTES_MAX: usize = 4_000;
 /// Number of seeds between two progress messages.
 const SHOW_EVERY: u64 = 25;
 
+/// So many seeds without a preset must reach every rare branch.
+const SEEDS_FOR_ALL_BRANCHES: u64 = 300;
+
 /// Options for running many seeds.
 #[derive(Clone, Debug)]
 pub struct Sweep {
@@ -30,30 +34,17 @@ pub struct Sweep {
     pub seeds: u64,
     /// The first seed.
     pub from: u64,
-    /// The kinds of faults. Empty means all.
-    pub faults: Vec<FaultKind>,
-    /// Whether to run [`different_nodes`](crate::different_nodes) instead of random faults.
-    pub different_nodes: bool,
-    /// What the clients do.
-    pub load: Load,
+    /// What the seeds do not draw.
+    pub preset: Preset,
     /// Number of parallel processes.
     pub jobs: usize,
 }
 
 impl Sweep {
-    /// Returns the option that selects the faults of each seed.
-    fn faults_argument(&self) -> Option<String> {
-        if self.different_nodes {
-            return Some("--different-nodes".to_owned());
-        }
-        let names: Vec<_> = self.faults.iter().map(|kind| kind.name()).collect();
-        (!names.is_empty()).then(|| format!("--faults={}", names.join(",")))
-    }
-
-    fn repeat(&self, seed: u64) -> String {
-        let faults = self.faults_argument().map(|option| format!(" {option}"));
-        let load = self.load.option().map(|option| format!(" {option}")).unwrap_or_default();
-        format!("cargo xtask sim --seeds 1 --from {seed}{load}{}", faults.unwrap_or_default())
+    fn repeat(&self, seeds: u64, from: u64) -> String {
+        let mut words = vec![format!("cargo xtask sim --seeds {seeds} --from {from}")];
+        words.extend(self.preset.options());
+        words.join(" ")
     }
 }
 
@@ -69,6 +60,8 @@ struct Sum {
     converged_max_ms: u64,
     faults: Tally,
     group: std::collections::BTreeMap<String, u64>,
+    /// The number of seeds that have reached each rare branch.
+    branches: std::collections::BTreeMap<String, u64>,
     findings: Vec<Finding>,
 }
 
@@ -93,6 +86,7 @@ pub fn sweep(sweep: &Sweep) -> std::io::Result<(Figures, Vec<Finding>)> {
                 progress(format_args!("{run} of {} seeds, {failed} failed", sweep.seeds));
             }
         }
+        sum.require_branches(sweep);
         sum
     });
     let wall = duramen_env::Clock::monotonic(&started);
@@ -104,7 +98,7 @@ pub fn sweep(sweep: &Sweep) -> std::io::Result<(Figures, Vec<Finding>)> {
 async fn run_one(sweep: &Sweep, seed: u64) -> Result<(Outcome, u64), String> {
     let mut command = tokio::process::Command::new(&sweep.program);
     command.args(["run", &seed.to_string(), "--json"]);
-    command.args(sweep.faults_argument()).args(sweep.load.option());
+    command.args(sweep.preset.options());
     command.stdin(Stdio::null()).kill_on_drop(true);
     let output = match tokio::time::timeout(WALL_MAX, command.output()).await {
         Ok(Ok(output)) => output,
@@ -138,7 +132,7 @@ impl Sum {
         }
         let finding = Finding {
             what: format!("seed {seed}: {}", problems.join("; ")),
-            repeat: sweep.repeat(seed),
+            repeat: sweep.repeat(1, seed),
         };
         progress(format_args!("FAILED: {}", finding.what));
         self.findings.push(finding);
@@ -148,9 +142,8 @@ impl Sum {
     fn add_outcome(&mut self, sweep: &Sweep, outcome: Outcome, cpu_ms: u64) -> Vec<String> {
         let figures = outcome.figures;
         let mut problems = outcome.findings;
-        let kinds = if sweep.faults.is_empty() { FaultKind::ALL.len() } else { sweep.faults.len() };
-        if problems.is_empty() && !sweep.different_nodes {
-            let lacks = figures.lacks(kinds, sweep.load);
+        if problems.is_empty() {
+            let lacks = figures.lacks(&Plan::draw(outcome.seed, &sweep.preset));
             problems.extend(
                 lacks.map(|lack| format!("the plan had too much or too little effect: {lack}")),
             );
@@ -180,7 +173,20 @@ impl Sum {
         for (event, count) in figures.group {
             *self.group.entry(event).or_default() += count;
         }
+        for (branch, count) in figures.branches {
+            *self.branches.entry(branch).or_default() += count.min(1);
+        }
         problems
+    }
+
+    fn require_branches(&mut self, sweep: &Sweep) {
+        if sweep.seeds < SEEDS_FOR_ALL_BRANCHES || sweep.preset != Preset::default() {
+            return;
+        }
+        for (branch, _) in self.branches.iter().filter(|(_, seeds)| **seeds == 0) {
+            let what = format!("no seed has reached the branch {branch}");
+            self.findings.push(Finding { what, repeat: sweep.repeat(sweep.seeds, sweep.from) });
+        }
     }
 
     fn figures(&self, wall: Duration) -> Figures {
@@ -209,6 +215,7 @@ impl Sum {
         if !self.group.is_empty() {
             figures.set("group", json!(self.group));
         }
+        figures.set("seeds_by_branch", json!(self.branches));
         figures.set("served_max_ms", self.served_max_ms);
         figures.set("converged_max_ms", self.converged_max_ms);
         figures.set("cpu_s", cpu_s).set("seeds_per_cpu_hour", per_hour);

@@ -2,7 +2,7 @@
 //! one thread.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -15,9 +15,14 @@ use duramen_log::verify_dir;
 use duramen_types::{NodeId, PartitionId, Timestamp, TopicId};
 use xxhash_rust::xxh3::Xxh3;
 
+use super::clients::RETRY;
 use super::fault::Tally;
 use super::group_book::GroupBook;
-use super::plan::{Load, Plan};
+use super::load::Load;
+use super::plan::Plan;
+use super::progress::Progress;
+use super::second_life::Legacy;
+use super::wires::Wires;
 use super::witness::Witness;
 use crate::tiered::Probe;
 use crate::workload::Recorder;
@@ -111,6 +116,13 @@ pub(super) struct World {
     pub(super) trace: RefCell<Trace>,
     pub(super) store: SimStore,
     pub(super) probe: Probe,
+    pub(super) wires: Wires,
+    pub(super) progress: Progress,
+    pub(super) legacy: RefCell<Legacy>,
+    /// The topics whose deletion was acknowledged.
+    pub(super) deleted: RefCell<Vec<TopicId>>,
+    /// The loads that keep the faults from beginning, or later the load from ending.
+    pub(super) unready: RefCell<BTreeSet<Load>>,
     pub(super) recorder: Recorder,
     pub(super) group: GroupBook,
     pub(super) witness: RefCell<Witness>,
@@ -129,7 +141,7 @@ pub(super) struct World {
     /// Number of replica moves to start.
     pub(super) moves_wanted: Cell<u32>,
     /// Partitions that have not been available since the faults ended.
-    pub(super) unserved: RefCell<std::collections::BTreeSet<u32>>,
+    pub(super) unserved: RefCell<BTreeSet<u32>>,
     /// Time from then until every partition was available, and until all replicas were identical.
     pub(super) served_after: Cell<Option<Duration>>,
     pub(super) converged_after: Cell<Option<Duration>>,
@@ -147,13 +159,18 @@ pub(super) struct World {
 impl World {
     pub(super) fn new(plan: Plan, keep_trace: bool) -> Rc<Self> {
         let trace = Trace { keep: keep_trace, lines: Vec::new(), hash: Xxh3::new() };
-        let operators = 1 + usize::from(plan.load == Load::Group);
+        let operators = 1 + usize::from(plan.has(Load::Group));
         Rc::new(Self {
-            producing: Cell::new(plan.producers.len() + usize::from(plan.has_kafka)),
+            producing: Cell::new(plan.producers.len() + usize::from(plan.has(Load::Kafka))),
             consuming: Cell::new(plan.consumers.len() + plan.members.len() + operators),
             members: Cell::new(plan.nodes),
             store: SimStore::new(plan.seed),
             probe: Probe::default(),
+            wires: Wires::default(),
+            progress: Progress::default(),
+            legacy: RefCell::default(),
+            deleted: RefCell::default(),
+            unready: RefCell::default(),
             plan,
             phase: Cell::new(Phase::Starting),
             entered: Cell::default(),
@@ -179,7 +196,7 @@ impl World {
 
     /// Whether the nodes use the store.
     pub(super) fn has_tier(&self) -> bool {
-        self.plan.load == Load::Mixed && self.plan.seed.is_multiple_of(2)
+        self.plan.tier_interval.is_some()
     }
 
     /// Returns the simulated time, on every host.
@@ -260,6 +277,49 @@ impl World {
     /// Returns the key of a topic's partition 0. Its other partitions have the following keys.
     pub(super) fn first_key(&self, topic: usize) -> u32 {
         self.plan.topics[..topic].iter().map(|topic| topic.partitions).sum()
+    }
+
+    /// Records that a load is set up, and waits until the faults begin.
+    pub(super) async fn begin(&self, load: Load) {
+        self.unready.borrow_mut().remove(&load);
+        self.reached(Phase::Faults).await;
+    }
+
+    /// Records that a call has succeeded. A sick minority must not keep such calls from succeeding.
+    pub(super) fn advance(&self, calls: &str) {
+        self.progress.advance(calls, self.now());
+    }
+
+    /// Records that a partition has just answered. A planned power failure may wait for that.
+    pub(super) fn answered(&self, topic: &str, partition: u32) {
+        self.acknowledged_key.set(self.plan.topic(topic).map(|at| self.first_key(at) + partition));
+    }
+
+    /// Returns for how long a node has been sick, if one is.
+    pub(super) fn sick_for(&self) -> Option<Duration> {
+        let episode = self.plan.sickness?.episode;
+        let time = self.now().checked_sub(self.entered.get() + episode.at)?;
+        (self.phase.get() == Phase::Faults && time < episode.lasts).then_some(time)
+    }
+
+    /// Repeats an attempt until it succeeds. Fails with its last error if that takes too long for a
+    /// healthy cluster.
+    pub(super) async fn insist<T, E: Display>(
+        &self,
+        what: &str,
+        mut attempt: impl AsyncFnMut() -> Result<T, E>,
+    ) -> Result<T, String> {
+        let deadline = self.now() + SERVE_WITHIN * 3 / 4;
+        loop {
+            match Box::pin(attempt()).await {
+                Ok(value) => return Ok(value),
+                Err(error) if self.now() > deadline => {
+                    return Err(format!("could not {what}: {error}"));
+                }
+                Err(error) => self.note(format_args!("could not {what} yet: {error}")),
+            }
+            tokio::time::sleep(RETRY).await;
+        }
     }
 
     /// Returns whether the clients must stop sending and polling.

@@ -8,7 +8,7 @@ use duramen_broker::TierOptions;
 use duramen_client::Client;
 use duramen_command::error::CliError;
 use duramen_env::Env;
-use duramen_types::{ClusterId, Timestamp};
+use duramen_types::ClusterId;
 
 use super::progress::Progress;
 use super::{RestoreOptions, SaveOptions, check, restore, save};
@@ -51,14 +51,12 @@ impl MemoryArchive {
         Self(Arc::new(Archive::catalogs(&tier.store, &tier.url, cluster)))
     }
 
-    /// Returns the number and the time of the newest backup.
+    /// Returns the number of the newest backup.
     ///
     /// # Errors
     /// [`BackupError`] if there is no backup.
-    pub async fn newest(&self) -> Result<(u32, Timestamp), BackupError> {
-        let number = self.0.newest().await.map_err(failed)?;
-        let manifest = self.0.read_manifest(number).await.map_err(failed)?;
-        Ok((number, Timestamp::from_millis(manifest.time)))
+    pub async fn newest(&self) -> Result<u32, BackupError> {
+        self.0.newest().await.map_err(failed)
     }
 
     /// Adds a backup as `duramen backup` does, and returns its number.

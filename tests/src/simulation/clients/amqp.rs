@@ -17,8 +17,9 @@ use tokio::time::{sleep, timeout};
 
 use self::channel::{Channel, Ended, Outcome};
 use super::{RETRY, env};
+use crate::simulation::load::Load;
 use crate::simulation::plan::Plan;
-use crate::simulation::world::{Phase, World};
+use crate::simulation::world::World;
 
 const EXCHANGE: &str = "amq.topic";
 
@@ -46,16 +47,8 @@ pub(super) async fn run(world: &World) {
         exclusive: RefCell::default(),
     };
     it.repeat(async |channel| declare_queues(channel).await).await;
-    world.enter(Phase::Faults);
-    let healing = async {
-        world.reached(Phase::Healing).await;
-        while world.acknowledged.get() < world.plan.load.acknowledged_min() {
-            sleep(RETRY).await;
-        }
-        world.enter(Phase::Draining);
-    };
+    world.begin(Load::Amqp).await;
     futures::join!(
-        healing,
         it.repeat(async |channel| it.publish(channel).await),
         it.repeat(async |channel| it.work(channel, || world.is_load_over()).await),
         it.repeat(async |channel| it.subscribe(channel).await),
@@ -154,6 +147,7 @@ impl Clients<'_> {
             self.confirmed.borrow_mut().insert(number);
             self.world.acknowledged.update(|count| count + 1);
             self.world.acknowledged_key.set(Some(0));
+            self.world.advance("confirms of AMQP");
             sleep(RETRY / 4).await;
         }
         Ok(())

@@ -46,7 +46,9 @@ async fn operate(world: &World) {
         tokio::time::sleep(RETRY).await;
     }
     for sent in world.recorder.with(|history| history.sent().collect::<Vec<_>>()) {
-        if let Fate::Acknowledged(Placed { offset: Some(offset), .. }) = sent.fate {
+        if let Fate::Acknowledged(Placed { offset: Some(offset), .. }) = sent.fate
+            && sent.key < world.first_key(1)
+        {
             let key = world.keys.borrow()[sent.key as usize].clone();
             audit(world, (key.id, key.partition), |audit| audit.stored(offset, sent.value));
         }

@@ -2,6 +2,7 @@
 //! transactions. Like Kafka clients, the producer retries a batch with the same sequence until the
 //! outcome is known.
 
+pub(super) mod committed;
 mod consumer;
 mod member;
 pub(super) mod session;
@@ -70,7 +71,7 @@ async fn produce(world: &World, rng: &Rng, links: &mut Links, producer: Producer
     let mut sequences: BTreeMap<u32, u32> = BTreeMap::new();
     while !world.is_load_over() {
         tokio::time::sleep(Duration::from_millis(rng.of(0..=100))).await;
-        let topic = rng.place(world.plan.topics.len());
+        let topic = rng.place(world.plan.recorded);
         let partition = rng.of(0..=u64::from(world.plan.topics[topic].partitions) - 1);
         let partition = u32::try_from(partition).unwrap_or(0);
         let Some(key) = world.key(topic, PartitionId::new(partition)) else { continue };
@@ -82,7 +83,7 @@ async fn produce(world: &World, rng: &Rng, links: &mut Links, producer: Producer
             epoch: ProducerEpoch::new(0),
             base_sequence: Sequence::new(*sequence),
         };
-        let batch = batch(sends.iter().map(|send| content_of(send.value, 100)), stamp);
+        let batch = batch(sends.iter().map(|send| content_of(send.value, 100)), Some(stamp));
         let name = &world.plan.topics[topic].name;
         let stored = deliver(world, links, (name, partition), &batch).await;
         for (place, send) in (0..).zip(&sends) {
@@ -105,13 +106,13 @@ async fn produce(world: &World, rng: &Rng, links: &mut Links, producer: Producer
     }
 }
 
-fn batch(values: impl Iterator<Item = Bytes>, stamp: ProducerStamp) -> Bytes {
+fn batch(values: impl Iterator<Item = Bytes>, stamp: Option<ProducerStamp>) -> Bytes {
     let mut builder = BatchBuilder::new(Compression::None);
     for value in values {
         let record = RecordRef { key: None, value: Some(&value[..]), timestamp: Timestamp::EPOCH };
         builder.append(record, std::iter::empty()).expect("the batch is small");
     }
-    builder.finish(Some(stamp)).expect("the batch is small")
+    builder.finish(stamp).expect("the batch is small")
 }
 
 /// Sends a batch until it is stored. Returns its offset, or `None` if its outcome is unknown.
@@ -139,21 +140,46 @@ fn text<T: From<StrBytes>>(text: &str) -> T {
     StrBytes::from_string(text.to_owned()).into()
 }
 
+/// A producer that asks only its last leader for the metadata, as a client with one connection does.
+pub(super) struct LoyalProducer(Links);
+
+impl LoyalProducer {
+    pub(super) fn new(world: &World, client: u64) -> Self {
+        Self(Links::new(world, client))
+    }
+
+    /// Sends one record once.
+    pub(super) async fn send(&mut self, plan: &Plan, place: (&str, u32)) -> io::Result<()> {
+        self.0.trusted = self.0.leader(plan, place).await;
+        match self.0.produce(plan, place, &batch(std::iter::once(Bytes::new()), None)).await? {
+            (0, _) => Ok(()),
+            (code, _) => Err(io::Error::other(format!("error {code} from {:?}", self.0.trusted))),
+        }
+    }
+}
+
 /// Connections to the nodes.
 struct Links {
     env: Env,
     open: BTreeMap<String, KafkaWire<Connection>>,
     /// The node that was last asked for a leader or a coordinator.
     asked: u64,
+    /// A node that is asked instead, for as long as its connection works.
+    trusted: Option<String>,
 }
 
 impl Links {
     fn new(world: &World, client: u64) -> Self {
-        Self { env: env(world, client), open: BTreeMap::new(), asked: 0 }
+        Self { env: env(world, client), open: BTreeMap::new(), asked: 0, trusted: None }
     }
 
     /// Returns the addresses of the nodes in turn, because a disconnected node names stale leaders.
     fn next_node(&mut self, plan: &Plan) -> String {
+        if let Some(address) = &self.trusted
+            && self.open.contains_key(address)
+        {
+            return address.clone();
+        }
         self.asked = self.asked % plan.nodes + 1;
         format!("{}:9092", Plan::node_name(self.asked))
     }

@@ -5,19 +5,16 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use duramen_checker::Observation;
-use duramen_client::{
-    Client, NewTopic, PartitionId, PartitionOffsets, ProducerOptions, ReplicaMove,
-};
-use duramen_types::NodeId;
+use duramen_client::{Client, NewTopic, ProducerOptions};
+use duramen_types::{FeatureLevel, NodeId};
 
-use super::super::fault::FaultKind;
-use super::super::plan::Load;
-use super::super::rng::Rng;
+use super::super::load::Load;
 use super::super::witness::METADATA;
 use super::super::world::{CONVERGE_WITHIN, KeyName, Phase, World};
+use super::super::{SimError, second_life};
+use super::admin::observe;
 use super::kafka::transactions;
-use super::{RETRY, connect, writer};
+use super::{RETRY, amqp, backlog, connect, queue, servicebus, together, writer};
 use crate::workload::{Reader, Writer};
 
 /// How long the load continues after the faults if too few records have been acknowledged.
@@ -29,43 +26,75 @@ pub(super) async fn run(world: Rc<World>) {
     if let Err(reason) = create_topics(&world, &client).await {
         return world.violated(format!("the run did not start: {reason}"));
     }
-    if world.plan.load == Load::Queue {
-        if let Err(error) = Box::pin(super::queue::run(&world, &client)).await {
-            return world.violated(error.to_string());
-        }
-        wait_for_clients(&world).await;
-        return converge(&world, &client).await;
-    }
-    if world.plan.load == Load::ServiceBus {
-        Box::pin(super::servicebus::run(&world, &client)).await;
-        wait_for_clients(&world).await;
-        return converge(&world, &client).await;
-    }
-    if world.plan.load == Load::Amqp {
-        Box::pin(super::amqp::run(&world)).await;
-        wait_for_clients(&world).await;
-        return converge(&world, &client).await;
-    }
-    world.enter(Phase::Faults);
-    if world.plan.load == Load::Transactions {
-        let load = async {
-            world.reached(Phase::Healing).await;
-            extend_load(&world).await;
-            world.enter(Phase::Draining);
-        };
-        futures::future::join(load, Box::pin(transactions::run(&world, &client))).await;
-        wait_for_clients(&world).await;
-        return converge(&world, &client).await;
-    }
-    world.reached(Phase::Healing).await;
-    serve_again(&world).await;
-    world.served_after.set(Some(world.now().saturating_sub(world.healed_at.get())));
-    extend_load(&world).await;
-    world.enter(Phase::Draining);
+    world.unready.replace(world.plan.loads.clone());
+    let loads = together(world.plan.loads.iter().map(|load| run_load(&world, &client, *load)));
+    futures::future::join(Box::pin(pace_loads(&world, &client)), loads).await;
     wait_for_clients(&world).await;
     converge(&world, &client).await;
     world.enter(Phase::Reading);
+    if world.plan.has(Load::Backlog)
+        && let Err(error) = Box::pin(backlog::run_at_rest(&world, &client)).await
+    {
+        return world.violated(error);
+    }
     read_all(&world, &client).await;
+    if let Err(error) = Box::pin(second_life::take_stock(&world, &client)).await {
+        world.violated(error);
+    }
+}
+
+/// Runs a load from its set-up to its own checks.
+async fn run_load(world: &World, client: &Client, load: Load) {
+    match load {
+        Load::Queue => {
+            if let Err(error) = Box::pin(queue::run(world, client)).await {
+                world.violated(error.to_string());
+            }
+        }
+        Load::Backlog => Box::pin(backlog::run(world, client)).await,
+        Load::Transactions => Box::pin(transactions::run(world, client)).await,
+        Load::Amqp => Box::pin(amqp::run(world)).await,
+        Load::ServiceBus => Box::pin(servicebus::run(world, client)).await,
+        // Their clients start by themselves.
+        Load::Records
+        | Load::Kafka
+        | Load::Bulk
+        | Load::Group
+        | Load::Mixed
+        | Load::DifferentNodes => world.begin(load).await,
+    }
+}
+
+/// Starts the faults when all loads are ready, and ends the loads when the cluster has healed.
+async fn pace_loads(world: &Rc<World>, client: &Client) {
+    wait_for_loads(world).await;
+    world.enter(Phase::Faults);
+    world.reached(Phase::Healing).await;
+    serve_again(world).await;
+    world.served_after.set(Some(world.now().saturating_sub(world.healed_at.get())));
+    let finalize = async || -> Result<(), SimError> {
+        client.admin().finalize_cluster().await?;
+        let level = client.admin().describe_cluster().await?.level;
+        if level == FeatureLevel::NEWEST.get() {
+            Ok(())
+        } else {
+            Err(format!("the level is {level}").into())
+        }
+    };
+    if world.plan.level < FeatureLevel::NEWEST
+        && let Err(error) = world.insist("finish the upgrade", finalize).await
+    {
+        return world.violated(error);
+    }
+    extend_load(world).await;
+    wait_for_loads(world).await;
+    world.enter(Phase::Draining);
+}
+
+async fn wait_for_loads(world: &World) {
+    while !world.unready.borrow().is_empty() {
+        tokio::time::sleep(RETRY / 4).await;
+    }
 }
 
 /// Waits for all nodes and creates the topics.
@@ -81,10 +110,11 @@ async fn create_topics(world: &World, client: &Client) -> Result<(), String> {
     for (at, topic) in world.plan.topics.iter().enumerate() {
         let new = NewTopic::new(&topic.name).partitions(topic.partitions);
         let mut new = new.replication_factor(topic.replication);
-        for (name, value) in &topic.settings {
-            new = new.config(*name, value);
+        for (key, value) in &topic.settings {
+            new = new.config(key.name(), value);
         }
-        let made = admin.create_topic(new).await.map_err(|error| error.to_string())?;
+        let made =
+            world.insist("create a topic", async || admin.ensure_topic(new.clone()).await).await?;
         let keys = made.partitions.iter().map(|partition| KeyName {
             topic: at,
             id: made.id,
@@ -92,15 +122,12 @@ async fn create_topics(world: &World, client: &Client) -> Result<(), String> {
         });
         world.keys.borrow_mut().extend(keys);
     }
-    let (nodes, producers) = (world.plan.nodes, world.plan.producers.len());
-    let keys = world.keys.borrow().len();
-    world.note(format_args!("{nodes} nodes, {keys} partitions, {producers} producers"));
     Ok(())
 }
 
 /// Sends records to every partition until each has acknowledged one.
 async fn serve_again(world: &Rc<World>) {
-    let probes = (0..world.plan.topics.len()).map(|topic| probe(Rc::clone(world), topic));
+    let probes = (0..world.plan.recorded).map(|topic| probe(Rc::clone(world), topic));
     futures::future::join_all(probes).await;
 }
 
@@ -108,7 +135,7 @@ async fn serve_again(world: &Rc<World>) {
 async fn extend_load(world: &World) {
     world.entered.set(world.now());
     let until = world.now() + LOAD_ON_WITHIN;
-    while world.acknowledged.get() < world.plan.load.acknowledged_min()
+    while world.acknowledged.get() < world.plan.acknowledged_min
         && world.now() < until
         && !world.is_violated()
     {
@@ -212,7 +239,7 @@ async fn differing(world: &World, client: &Client) -> Vec<String> {
 
 /// Reads every partition from its first record to its high watermark, then requests its offsets.
 async fn read_all(world: &World, client: &Client) {
-    for (at, topic) in world.plan.topics.iter().enumerate() {
+    for (at, topic) in world.plan.recorded_topics().iter().enumerate() {
         while !read(world, client, at, &topic.name).await && !world.is_violated() {
             tokio::time::sleep(RETRY).await;
         }
@@ -237,113 +264,5 @@ async fn read(world: &World, client: &Client, topic: usize, name: &str) -> bool 
             true
         }
         Err(_) => false,
-    }
-}
-
-/// Records the offsets reported by the leaders. The reports of one leader epoch must never
-/// decrease.
-fn observe(world: &World, topic: usize, offsets: &BTreeMap<PartitionId, PartitionOffsets>) {
-    for (partition, reported) in offsets {
-        let Some(key) = world.key(topic, *partition) else { continue };
-        let what = Observation {
-            high_watermark: Some(reported.high_watermark.get()),
-            log_start: Some(reported.log_start_offset.get()),
-            leader_epoch: Some(reported.leader_epoch.get()),
-        };
-        let settings = &world.plan.topics[topic].settings;
-        let is_limited = settings.iter().any(|(name, _)| name.starts_with("retention."));
-        if reported.log_start_offset.get() > 0 && !is_limited {
-            let start = reported.log_start_offset;
-            world.violated(format!("key {key} starts at {start}, but no record is old enough"));
-        }
-        let observer = u32::try_from(reported.leader_epoch.get()).unwrap_or(u32::MAX);
-        world.recorder.with(|history| history.observe(observer, key, what));
-    }
-}
-
-/// Sends administrative requests: lists offsets, describes, creates and deletes topics, changes their
-/// configuration, and completes upgrades.
-pub(super) async fn run_admin(world: Rc<World>) {
-    let rng = Rng::new(world.plan.seed, 300);
-    world.reached(Phase::Faults).await;
-    if let Some(client) = connect(&world, 2).await {
-        let mut scratch = 0;
-        while !world.is_load_over() {
-            tokio::time::sleep(Duration::from_millis(rng.of(200..=2_000))).await;
-            move_wanted(&world, &client, &rng).await;
-            administrate(&world, &client, &rng, &mut scratch).await;
-        }
-    }
-    world.consuming.set(world.consuming.get() - 1);
-}
-
-async fn administrate(world: &World, client: &Client, rng: &Rng, scratch: &mut u32) {
-    let admin = client.admin();
-    let topic = rng.place(world.plan.topics.len());
-    let name = &world.plan.topics[topic].name;
-    let done = match rng.of(0..=9) {
-        0..=4 => match admin.list_offsets(name, &BTreeMap::new()).await {
-            Ok(offsets) => {
-                observe(world, topic, &offsets);
-                Ok(())
-            }
-            Err(error) => Err(error),
-        },
-        5 => admin.describe_topic(name).await.map(|_| ()),
-        6 if rng.percent(50) => admin.finalize_cluster().await.map(|_| ()),
-        6 => admin.describe_cluster().await.map(|_| ()),
-        7 => {
-            let bytes = rng.pick(&["65536", "131072", "100000"]);
-            let set = BTreeMap::from([("segment.bytes".to_owned(), bytes.to_owned())]);
-            admin.alter_topic(name, set, Vec::new()).await.map(|_| ())
-        }
-        8 => {
-            *scratch += 1;
-            let new = NewTopic::new(format!("scratch-{scratch}")).partitions(1);
-            admin.create_topic(new.replication_factor(3)).await.map(|_| ())
-        }
-        _ => admin.delete_topic(&format!("scratch-{scratch}")).await,
-    };
-    if let Err(error) = done {
-        world.note(format_args!("an administrative request failed: {error}"));
-    }
-}
-
-/// Starts a move of a replica, if one is requested and a node without a replica of the partition
-/// exists.
-async fn move_wanted(world: &World, client: &Client, rng: &Rng) {
-    if world.moves_wanted.take() == 0 || world.is_at_least(Phase::Healing) {
-        return;
-    }
-    let admin = client.admin();
-    let topic = &world.plan.topics[rng.place(world.plan.topics.len())].name;
-    let (Ok(described), Ok(cluster)) =
-        (admin.describe_topic(topic).await, admin.describe_cluster().await)
-    else {
-        return;
-    };
-    let partition = &described.partitions[rng.place(described.partitions.len())];
-    let free: Vec<NodeId> = cluster
-        .nodes
-        .iter()
-        .map(|node| node.id)
-        .filter(|node| !partition.replicas.contains(node))
-        .collect();
-    if free.is_empty() || partition.replicas.is_empty() {
-        return;
-    }
-    let from = match partition.leader {
-        Some(leader) if rng.percent(50) => leader,
-        _ => rng.pick(&partition.replicas),
-    };
-    let to = rng.pick(&free);
-    let request = ReplicaMove { topic: topic.clone(), partition: partition.id, from, to };
-    match admin.move_replica(&request).await {
-        Ok(_) => {
-            let is_leader = partition.leader == Some(from);
-            world.tally.borrow_mut().count(FaultKind::Move, is_leader);
-            world.note(format_args!("{topic}-{} moves from {from} to {to}", partition.id));
-        }
-        Err(error) => world.note(format_args!("a move was rejected: {error}")),
     }
 }

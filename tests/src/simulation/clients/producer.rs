@@ -66,6 +66,7 @@ impl Schedule for RandomSchedule<'_> {
             Ok(stored) => {
                 world.acknowledged.set(world.acknowledged.get() + 1);
                 world.acknowledged_key.set(Some(key));
+                world.advance(&format!("writes to {}", world.plan.topics[self.plan.topic].name));
                 world.note(format_args!("ack {op} at {key}/{}", stored.offset));
                 true
             }

@@ -6,27 +6,34 @@ use std::time::Duration;
 use duramen_checker::queue::Settings;
 use duramen_client::Client;
 
+use super::super::load::Load;
 use super::super::plan::{Plan, QUEUE_RETENTION_MS};
-use super::super::world::{EPOCH, Phase, World};
+use super::super::world::{EPOCH, World};
+use super::RETRY;
 use crate::processes::Outcome;
-use crate::workload::queue::{Mishaps, QueueLoad, QueuePlan, SECOND};
+use crate::workload::queue::{JOBS, Mishaps, QueueLoad, QueuePlan, SECOND};
 
-/// Creates the queue, starts the faults, and checks the queue's history after them.
+/// Creates the queue, and checks its history after the faults.
 pub(super) async fn run(world: &World, client: &Client) -> Outcome {
     let trace = |event: Arguments<'_>| {
-        // A planned power failure may wait for a response of the queue's leader.
-        world.acknowledged_key.set(Some(0));
+        world.answered(JOBS, 0);
         world.note(event);
     };
     let load = QueueLoad::create(client, load_of(&world.plan), &trace).await?;
-    world.enter(Phase::Faults);
+    world.begin(Load::Queue).await;
     let faults = async {
-        world.reached(Phase::Healing).await;
-        world.enter(Phase::Draining);
+        let mut deliveries = 0;
+        while !world.is_load_over() {
+            tokio::time::sleep(RETRY).await;
+            if load.deliveries() > deliveries {
+                deliveries = load.deliveries();
+                world.advance("deliveries of a queue");
+            }
+        }
         Ok(())
     };
     let summary = load.run(faults).await?;
-    world.acknowledged.set(summary.acknowledged);
+    world.acknowledged.update(|count| count + summary.acknowledged);
     world.note(format_args!("queue: {summary:?}"));
     Ok(())
 }
@@ -42,8 +49,9 @@ fn load_of(plan: &Plan) -> QueuePlan {
             // Nodes compare their clocks over a slow network, and tolerate five seconds.
             clock_error: if plan.has_wrong_clocks { 6 * SECOND } else { SECOND },
         },
-        partitions: plan.topics[0].partitions,
-        messages: 1_400,
+        partitions: plan.topic(JOBS).map_or(0, |at| plan.topics[at].partitions),
+        // They last as long as the faults.
+        messages: 23 * plan.faults_for.as_secs(),
         burst: (4, Duration::from_millis(180)),
         value_bytes: 400,
         // Delayed messages outlive their records.

@@ -13,9 +13,9 @@ use tokio::time::{sleep, timeout};
 
 use super::{RETRY, env};
 use crate::servicebus::{Delivery, Failed, Management, Outcome, Peer};
-use crate::simulation::plan::Plan;
+use crate::simulation::load::Load;
+use crate::simulation::plan::{Plan, SESSION_JOBS as JOBS, SESSION_RESULTS as RESULTS};
 use crate::simulation::world::{Phase, World};
-use crate::workload::queue::{JOBS, RESULTS};
 
 const SESSIONS: u64 = 4;
 const LEASE: Duration = Duration::from_secs(3);
@@ -75,7 +75,7 @@ pub(super) async fn run(world: &World, client: &Client) {
         history: RefCell::default(),
         unseen: RefCell::new(EVENTS.into()),
     };
-    world.enter(Phase::Faults);
+    world.begin(Load::ServiceBus).await;
     let senders = (0..SESSIONS).map(|at| it.repeat(async move |peer| it.send(peer, at).await));
     let workers = (0..2 * SESSIONS).map(|at| async move {
         while !world.is_load_over() {
@@ -152,17 +152,18 @@ impl Clients<'_> {
 
     async fn end_load(&self) {
         let world = self.world;
+        world.unready.borrow_mut().insert(Load::ServiceBus);
         world.reached(Phase::Healing).await;
         let until = world.now() + FINISH_WITHIN;
         let is_enough = || {
             self.unseen.borrow().is_empty()
-                && world.acknowledged.get() >= world.plan.load.acknowledged_min()
+                && world.acknowledged.get() >= world.plan.acknowledged_min
         };
         while !is_enough() && world.now() < until {
             world.entered.set(world.now());
             sleep(RETRY).await;
         }
-        world.enter(Phase::Draining);
+        world.unready.borrow_mut().remove(&Load::ServiceBus);
     }
 
     /// Empties both queues. The last pass finds outputs that were stored late or twice.
@@ -188,7 +189,8 @@ impl Clients<'_> {
             self.record(|it| it.accepted(number));
             self.saw("send", (session, number));
             self.world.acknowledged.update(|count| count + 1);
-            self.world.acknowledged_key.set(Some(0));
+            self.world.answered(JOBS, 0);
+            self.world.advance("sends of Service Bus");
             sleep(3 * RETRY).await;
         }
         Ok(())

@@ -1,9 +1,10 @@
-//! Kills processes and cuts power.
+//! Stops and kills processes, and cuts power.
 
 use std::rc::Rc;
 use std::time::Duration;
 
 use duramen_env::CrashMode;
+use duramen_types::FeatureLevel;
 use turmoil::Sim;
 
 use super::super::fault::FaultKind;
@@ -24,14 +25,32 @@ impl Injector {
             return;
         }
         self.count(episode.kind, &hit);
-        let now = sim.elapsed();
         let together = self.rng.of(50..=5_000);
         for node in hit {
             let ms = if self.rng.percent(50) { together } else { self.rng.of(50..=5_000) };
-            sim.crash(node.name.as_str());
-            node.disk.kill();
-            node.failure.borrow_mut().take();
-            node.down_until.set(Some(now + Duration::from_millis(ms)));
+            kill_for(sim, &node, Duration::from_millis(ms));
+        }
+    }
+
+    pub(super) fn stop(&self, sim: &mut Sim<'_>, episode: Episode) {
+        let Some(node) = self.target(60) else { return };
+        self.count(episode.kind, &[Rc::clone(&node)]);
+        kill_for(sim, &node, episode.lasts);
+    }
+
+    pub(super) fn restart(&self) {
+        let Some(node) = self.target(60) else { return };
+        node.must_stop.set(true);
+        self.count(FaultKind::Restart, &[node]);
+    }
+
+    pub(super) fn upgrade(&self) {
+        let mut old = self.nodes.clone();
+        old.retain(|node| node.level.get() < FeatureLevel::NEWEST);
+        for node in some(&self.rng, &old, 1) {
+            node.level.set(FeatureLevel::NEWEST);
+            node.must_stop.set(true);
+            self.count(FaultKind::Upgrade, &[node]);
         }
     }
 
@@ -117,4 +136,12 @@ impl Injector {
         self.world.tally.borrow_mut().count(kind, on_leader);
         self.world.note(format_args!("{} of {:?}", kind.name(), number_of(hit)));
     }
+}
+
+/// Kills a process. The supervisor starts it again after a time.
+pub(super) fn kill_for(sim: &mut Sim<'_>, node: &Node, time: Duration) {
+    sim.crash(node.name.as_str());
+    node.disk.kill();
+    node.failure.borrow_mut().take();
+    node.down_until.set(Some(sim.elapsed() + time));
 }

@@ -46,11 +46,22 @@ impl Injector {
             FaultKind::Join => self.join(sim),
             FaultKind::Wipe => self.wipe(sim),
             FaultKind::BitFlip => self.flip_bit(),
+            FaultKind::Stop => self.stop(sim, episode),
+            FaultKind::Restart => self.restart(),
+            FaultKind::Upgrade => self.upgrade(),
+            FaultKind::RefusePeers => self.refuse_peers(sim, episode),
+            FaultKind::NarrowLink => self.narrow_link(sim, episode),
+            FaultKind::NarrowDisk => self.narrow_disk(sim, episode),
+            FaultKind::HungDisk => self.hang_disk(sim, episode),
+            FaultKind::StoreDown => self.take_store_down(sim, episode),
+            FaultKind::StoreThrottled => self.throttle_store(sim, episode),
+            FaultKind::WrongStore => self.mistake_store(sim, episode),
+            FaultKind::CatalogDenied => self.deny_catalogs(sim, episode),
         }
     }
 
     /// Records a fault that has started, with its end.
-    fn began(&mut self, sim: &Sim<'_>, episode: Episode, hit: &[Rc<Node>], undo: Undo) {
+    pub(super) fn began(&mut self, sim: &Sim<'_>, episode: Episode, hit: &[Rc<Node>], undo: Undo) {
         let on_leader = self.any_leads(hit);
         self.world.tally.borrow_mut().count(episode.kind, on_leader);
         let (kind, lasts) = (episode.kind, episode.lasts.as_millis());
@@ -176,6 +187,7 @@ impl Injector {
             until: now + TRAP_FOR,
             node: Rc::clone(&node),
         });
+        node.may_fail.set(true);
         node.disk.inject(fault.lying());
     }
 
@@ -184,6 +196,7 @@ impl Injector {
         // Either leave less space than the node reserves, which it notices in time, or so little
         // that the next writes fail.
         let room = self.rng.pick(&[DISK_RESERVE_BYTES / 2, 16 << 10, 0]);
+        node.may_fail.set(true);
         node.disk.set_capacity(Some(used_bytes(&node.disk) + room));
         self.began(sim, episode, &[Rc::clone(&node)], Undo::Capacity(node));
     }

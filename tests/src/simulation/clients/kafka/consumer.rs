@@ -30,7 +30,7 @@ const EARLIEST: i64 = -2;
 pub(super) async fn run(world: &World) {
     let mut links = Links::new(world, 410);
     let mut fetchers = Vec::new();
-    for (topic, plan) in world.plan.topics.iter().enumerate() {
+    for (topic, plan) in world.plan.recorded_topics().iter().enumerate() {
         fetchers.extend((0..plan.partitions).map(|it| Fetcher::new(world, (topic, it), 0)));
     }
     while !world.is_load_over() {

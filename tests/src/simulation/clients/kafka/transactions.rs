@@ -11,14 +11,13 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_client::{Client, ConsumerOptions, End, Start};
-use duramen_record::{BATCH_BYTES_MAX, split_batches};
-use kafka_protocol::messages::FetchRequest;
-use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 
 use self::balances::Balances;
 use self::writer::Writer;
+use super::Links;
+use super::committed::Reader;
 use super::consumer::PAUSE;
-use super::{Links, text};
+use crate::simulation::load::Load;
 use crate::simulation::plan::{TRANSFER_PARTITIONS as PARTITIONS, TRANSFERS as TOPIC};
 use crate::simulation::world::World;
 
@@ -30,11 +29,12 @@ type Verdicts = RefCell<BTreeMap<u64, Option<bool>>>;
 
 /// Runs transactions until the load ends, and checks their results.
 pub(in crate::simulation::clients) async fn run(world: &World, client: &Client) {
+    world.begin(Load::Transactions).await;
     let (verdicts, balances) = (Verdicts::default(), Balances::default());
     let mut writers: Vec<_> =
         (0..WRITERS).map(|it| Writer::new(world, it, &verdicts, &balances)).collect();
     let mut readers: Vec<_> =
-        (0..PARTITIONS).map(|partition| Reader { partition, ..Reader::default() }).collect();
+        (0..PARTITIONS).map(|partition| Reader::new(TOPIC, partition, 0, 16 << 10)).collect();
     let mut links = Links::new(world, 421);
     let reading = async {
         while !world.is_load_over() {
@@ -60,18 +60,20 @@ pub(in crate::simulation::clients) async fn run(world: &World, client: &Client) 
     };
     if !world.is_violated() {
         judge(world, &verdicts.borrow(), &readers, (&native, &offsets));
-        balances.await_compaction(world, client, &readers[0].numbers).await;
+        balances.await_compaction(world, client, &numbers_of(&readers[0])).await;
     }
 }
 
 fn judge(
     world: &World,
     verdicts: &BTreeMap<u64, Option<bool>>,
-    readers: &[Reader],
+    readers: &[Reader<'_>],
     (native, offsets): (&BTreeMap<u32, Vec<u64>>, &[Option<u64>]),
 ) {
-    let visible: BTreeSet<u64> = readers.iter().flat_map(|it| &it.numbers).copied().collect();
-    for Reader { partition, numbers, .. } in readers {
+    let visible: BTreeSet<u64> = readers.iter().flat_map(numbers_of).collect();
+    for reader in readers {
+        let partition = &reader.partition;
+        let numbers = numbers_of(reader);
         let own: BTreeSet<u64> = numbers.iter().copied().collect();
         if own != visible || own.len() != numbers.len() {
             world.violated(format!(
@@ -128,52 +130,7 @@ async fn read_natively(client: &Client) -> Option<BTreeMap<u32, Vec<u64>>> {
     Some(read)
 }
 
-/// Reads a partition like a Kafka client with `read_committed`.
-#[derive(Default)]
-struct Reader {
-    partition: u32,
-    offset: u64,
-    last_stable_offset: i64,
-    /// The transactions that it has read.
-    numbers: Vec<u64>,
-}
-
-impl Reader {
-    /// Fetches once. Returns whether everything is read and no transaction is open.
-    async fn fetch(&mut self, world: &World, links: &mut Links) -> Option<bool> {
-        let leader = links.leader(&world.plan, (TOPIC, self.partition)).await?;
-        let partition = FetchPartition::default()
-            .with_partition(self.partition.cast_signed())
-            .with_fetch_offset(self.offset.cast_signed())
-            .with_partition_max_bytes(16 << 10);
-        let topic = FetchTopic::default().with_topic(text(TOPIC)).with_partitions(vec![partition]);
-        let request = FetchRequest::default().with_isolation_level(1).with_topics(vec![topic]);
-        let mut fetched = links.call(&leader, &request, 12).await.ok()?;
-        let fetched = fetched.responses.pop()?.partitions.pop().filter(|it| it.error_code == 0)?;
-        if fetched.last_stable_offset
-            < std::mem::replace(&mut self.last_stable_offset, fetched.last_stable_offset)
-        {
-            world.violated(format!("the last stable offset of {TOPIC}/{} fell", self.partition));
-        }
-        let mut ahead = fetched.aborted_transactions?.into_iter().peekable();
-        let mut aborting = BTreeSet::new();
-        for batch in split_batches(fetched.records.unwrap_or_default()) {
-            let batch = batch.ok()?;
-            let (header, producer) =
-                (batch.header(), batch.header().producer?.id.get().cast_signed());
-            let last = header.last_offset().get().cast_signed();
-            while let Some(aborted) = ahead.next_if(|it| it.first_offset <= last) {
-                aborting.insert(aborted.producer_id.0);
-            }
-            if header.attributes.is_control() {
-                aborting.remove(&producer);
-            } else if !aborting.contains(&producer) && header.base_offset.get() >= self.offset {
-                let payload = batch.payload(BATCH_BYTES_MAX).ok()?;
-                self.numbers
-                    .extend(batch.records(&payload).flatten().filter_map(|it| number_in(it.value)));
-            }
-            self.offset = self.offset.max(header.next_offset().get());
-        }
-        Some(self.offset.cast_signed() == fetched.high_watermark)
-    }
+/// Returns the transactions that a reader has read.
+fn numbers_of(reader: &Reader<'_>) -> Vec<u64> {
+    reader.values.iter().filter_map(|(_, value)| number_in(Some(value))).collect()
 }

@@ -109,6 +109,7 @@ impl<'a> Writer<'a> {
             self.verdicts.borrow_mut().insert(number, None);
         }
         self.session.end(commits).await?;
+        self.world.advance("transactions");
         self.verdicts.borrow_mut().insert(number, Some(commits));
         self.world.note(format_args!("transaction {number} has ended, committed: {commits}"));
         Some(())
@@ -162,7 +163,7 @@ impl<'a> Writer<'a> {
             RecordRef { key: key.as_deref(), value: value.as_deref(), timestamp: Timestamp::EPOCH };
         let offset = self.session.produce((name, partition), record, &[]).await?;
         self.world.acknowledged.set(self.world.acknowledged.get() + 1);
-        self.world.acknowledged_key.set(Some(if name == TOPIC { partition } else { PARTITIONS }));
+        self.world.answered(name, partition);
         Some(offset)
     }
 

@@ -1,0 +1,79 @@
+//! Checks that `doctor` has a finding when clients cannot work, or a node is out of action.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use duramen_command::connect::ClientArgs;
+use duramen_command::context::Context;
+use serde_json::json;
+use tokio::time::sleep;
+
+use super::{CALL_TIMEOUT, env};
+use crate::simulation::SimError;
+use crate::simulation::fault::FaultKind;
+use crate::simulation::world::{Phase, World};
+
+/// How long after the start of a sickness the operator asks.
+const ASK_AFTER: Duration = Duration::from_secs(18);
+
+/// Calls that have failed for this long need an explanation.
+const STALL: Duration = Duration::from_secs(15);
+
+/// Findings that a working cluster may have as well.
+const UNRELATED: [&str; 5] =
+    ["rack-majority", "clock", "file-limit", "disk-low", "open-transaction"];
+
+/// The faults that need a finding even if the other nodes do the work.
+const DISABLING: [FaultKind; 7] = [
+    FaultKind::Stop,
+    FaultKind::CutLeader,
+    FaultKind::CutOneWay,
+    FaultKind::Hold,
+    FaultKind::RefusePeers,
+    FaultKind::HungDisk,
+    FaultKind::WrongStore,
+];
+
+pub(super) async fn run(world: Rc<World>) {
+    let Some(sickness) = world.plan.sickness else { return };
+    world.reached(Phase::Faults).await;
+    sleep(sickness.episode.at + ASK_AFTER).await;
+    let asked_at = world.now();
+    let findings = Box::pin(ask(&world)).await;
+    world.note(format_args!("doctor finds {findings:?}"));
+    let stalled = world.progress.stalled_since(asked_at - STALL);
+    let kind = sickness.episode.kind;
+    if world.sick_for().is_none() || (stalled.is_empty() && !DISABLING.contains(&kind)) {
+        return;
+    }
+    world.group.count("diagnoses");
+    // An error of the command also tells the operator that something is wrong.
+    if findings.is_ok_and(|it| it.is_empty()) {
+        world.violated(format!(
+            "honesty: doctor finds nothing despite {}; stalled: {stalled:?}",
+            kind.name()
+        ));
+    }
+}
+
+/// Returns the names of the checks that fail.
+async fn ask(world: &World) -> Result<Vec<String>, SimError> {
+    let context = Context {
+        env: env(world, 610),
+        json: true,
+        verbose: 0,
+        log: Default::default(),
+        login: Default::default(),
+        connected: Default::default(),
+    };
+    let client = ClientArgs { servers: world.plan.seeds(), timeout: CALL_TIMEOUT };
+    let report = json!(duramen_cli::examine(&context, &client, || {}).await?.findings.json(0));
+    let mut checks = Vec::new();
+    for finding in report["findings"].as_array().into_iter().flatten() {
+        let check = finding["check"].as_str().unwrap_or_default();
+        if finding["severity"] != "note" && !UNRELATED.contains(&check) {
+            checks.push(check.to_owned());
+        }
+    }
+    Ok(checks)
+}

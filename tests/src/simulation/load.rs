@@ -1,0 +1,117 @@
+//! What the clients of a run can do, and which parts of a plan an option fixes.
+
+use std::collections::BTreeSet;
+
+use duramen_types::FeatureLevel;
+
+use super::fault::FaultKind;
+
+/// The work of some clients. A run has several loads, each with its own topics and checks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Load {
+    /// The SDK writes and reads many small records, also in a group.
+    Records,
+    /// Kafka clients write and read the same topics.
+    Kafka,
+    /// Large records fill links, disks and the tier.
+    Bulk,
+    /// New queues work through the history of those large records.
+    Backlog,
+    /// Unreliable workers use a queue with outputs.
+    Queue,
+    /// The members, topics and offsets of a group change.
+    Group,
+    /// Transactions write to a plain and to a compacted topic.
+    Transactions,
+    /// AMQP clients use exchanges, a delay queue and temporary queues.
+    Amqp,
+    /// Service Bus clients use sessions and transactions.
+    ServiceBus,
+    /// Settings change while many features are in use. Scenes aim faults at the changes.
+    Mixed,
+    /// An operator administers unequal nodes while each in turn is missing.
+    DifferentNodes,
+}
+
+impl Load {
+    /// All loads.
+    pub const ALL: &[Self] = &[
+        Self::Records,
+        Self::Kafka,
+        Self::Bulk,
+        Self::Backlog,
+        Self::Queue,
+        Self::Group,
+        Self::Transactions,
+        Self::Amqp,
+        Self::ServiceBus,
+        Self::Mixed,
+        Self::DifferentNodes,
+    ];
+
+    /// Returns the name of its option.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Records => "records",
+            Self::Kafka => "kafka",
+            Self::Bulk => "bulk",
+            Self::Backlog => "backlog",
+            Self::Queue => "queue",
+            Self::Group => "group",
+            Self::Transactions => "transactions",
+            Self::Amqp => "amqp",
+            Self::ServiceBus => "servicebus",
+            Self::Mixed => "mixed",
+            Self::DifferentNodes => "different-nodes",
+        }
+    }
+
+    /// Whether it causes its own faults, and therefore runs alone.
+    #[must_use]
+    pub const fn is_scripted(self) -> bool {
+        matches!(self, Self::Mixed | Self::DifferentNodes)
+    }
+
+    /// Returns the load whose topics it uses.
+    pub(super) const fn base(self) -> Option<Self> {
+        match self {
+            Self::Kafka => Some(Self::Records),
+            Self::Backlog => Some(Self::Bulk),
+            _ => None,
+        }
+    }
+
+    /// Returns the oldest level at which it can start.
+    pub(super) const fn level(self) -> FeatureLevel {
+        match self {
+            Self::Records | Self::Bulk | Self::Group => FeatureLevel::BASE,
+            Self::Kafka | Self::Queue | Self::Transactions => FeatureLevel::SIX,
+            Self::Backlog | Self::Amqp | Self::ServiceBus => FeatureLevel::THIRTEEN,
+            Self::Mixed | Self::DifferentNodes => FeatureLevel::NEWEST,
+        }
+    }
+}
+
+/// The parts of a plan that are given. The seed draws the rest.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Preset {
+    /// The loads, or none to draw them. Given loads meet all kinds of faults.
+    pub loads: BTreeSet<Load>,
+    /// The kinds of faults.
+    pub faults: Option<Vec<FaultKind>>,
+}
+
+impl Preset {
+    /// Returns the options that select it.
+    pub(super) fn options(&self) -> Vec<String> {
+        let mut options: Vec<String> =
+            self.loads.iter().map(|load| format!("--{}", load.name())).collect();
+        if let Some(faults) = &self.faults {
+            let names: Vec<&str> = faults.iter().map(|kind| kind.name()).collect();
+            let list = if names.is_empty() { "none".to_owned() } else { names.join(",") };
+            options.push(format!("--faults={list}"));
+        }
+        options
+    }
+}

@@ -1,0 +1,71 @@
+//! Reads whole topics of a healthy cluster, and checks that Kafka's consumers see what the SDK sees.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use duramen_client::{Client, ConsumerOptions, Start};
+use tokio::time::timeout;
+
+use super::SimError;
+use super::clients::read_like_kafka;
+use super::world::World;
+
+/// Maximum time for the next record.
+const RECORD_WITHIN: Duration = Duration::from_secs(10);
+
+/// The committed records of a partition.
+#[derive(Clone, Default)]
+pub(super) struct Reading {
+    pub(super) offsets: Range<u64>,
+    pub(super) values: BTreeMap<u64, Bytes>,
+}
+
+impl Reading {
+    /// Returns the first offset that both readings cover, and at which they differ.
+    pub(super) fn difference(&self, other: &Self) -> Option<u64> {
+        let mut shared = self.offsets.clone().filter(|offset| other.offsets.contains(offset));
+        shared.find(|offset| self.values.get(offset) != other.values.get(offset))
+    }
+}
+
+/// Returns a reading of each partition.
+pub(super) async fn read(
+    world: &World,
+    client: &Client,
+    topic: &str,
+) -> Result<Vec<Reading>, String> {
+    world.insist(&format!("read {topic}"), async || try_read(world, client, topic).await).await
+}
+
+/// Fails if retention overtakes a consumer.
+async fn try_read(world: &World, client: &Client, topic: &str) -> Result<Vec<Reading>, SimError> {
+    let mut options = ConsumerOptions::default();
+    let mut readings = Vec::new();
+    for (partition, offsets) in client.admin().list_offsets(topic, &BTreeMap::new()).await? {
+        options = options
+            .start_partition(partition, Start::Offset(offsets.log_start_offset))
+            .until(partition, offsets.high_watermark);
+        let offsets = offsets.log_start_offset.get()..offsets.high_watermark.get();
+        readings.push(Reading { offsets, values: BTreeMap::new() });
+    }
+    let mut consumer = client.consumer(topic, options).await?;
+    while let Some(record) = timeout(RECORD_WITHIN, consumer.next()).await?.transpose()? {
+        let values = &mut readings[record.partition.get() as usize].values;
+        values.insert(record.offset.get(), record.value.unwrap_or_default());
+    }
+    if world.plan.serves_kafka() {
+        for (partition, native) in (0..).zip(&readings) {
+            let offsets = native.offsets.clone();
+            let values = read_like_kafka(world, (topic, partition), offsets.clone()).await;
+            let values = values.ok_or("a Kafka client could not fetch")?.into_iter().collect();
+            if let Some(offset) = native.difference(&Reading { offsets, values }) {
+                world.violated(format!(
+                    "the SDK and a Kafka client disagree at {topic}-{partition}/{offset}"
+                ));
+            }
+        }
+    }
+    Ok(readings)
+}
