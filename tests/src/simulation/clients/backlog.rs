@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use duramen_client::{
-    Client, ClientError, ErrorCode, PartitionId, Queue, QueueChange, ReceiveOptions, Settled,
+    Client, ClientError, ErrorCode, PartitionId, Queue, QueueChange, ReceiveOptions, SettleResult, Settled,
 };
 use tokio::time::sleep;
 
@@ -110,7 +110,7 @@ impl<'a> Worker<'a> {
             .settle(messages.iter().map(|it| it.settled(Settled::done())).collect())
             .await?;
         for (place, result) in places.into_iter().zip(results) {
-            if result.is_ok() {
+            if result == SettleResult::Accepted {
                 self.finished.insert(place);
             }
         }
