@@ -21,16 +21,19 @@ type Counts = Arc<Mutex<BTreeMap<IpAddr, usize>>>;
 
 /// The protocol that a listener announces in the TLS handshake.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Alpn {
+pub enum Alpn {
     /// Kafka clients offer no protocol, and HTTP clients fall back to HTTP/1.
     None,
+    /// For gRPC.
     Http2,
 }
 
 /// Secures an accepted connection.
-pub(crate) trait Handshake: Send + Sync + std::fmt::Debug {
+pub trait Handshake: Send + Sync + std::fmt::Debug {
+    /// Returns when the listener's certificate expires, in ms since 1970.
     fn certificate_expires_at_ms(&self) -> i64;
 
+    /// Returns the secured connection, and what its other end has proved.
     fn run(
         &self,
         connection: Connection,
@@ -49,6 +52,12 @@ pub struct Acceptor {
 }
 
 impl Acceptor {
+    /// Sets the handshake. A simulation has its own, because that of TLS is random.
+    #[must_use]
+    pub fn with_handshake(self, handshake: Arc<dyn Handshake>) -> Self {
+        Self { handshake: Some(handshake), ..self }
+    }
+
     /// Limits the number of open connections from one [`counted_address`].
     #[must_use]
     pub fn with_connections_per_address(self, connections: usize) -> Self {

@@ -35,7 +35,7 @@ pub mod tls;
 mod tls_error;
 
 #[cfg(feature = "server")]
-pub use acceptor::{Acceptor, counted_address};
+pub use acceptor::{Acceptor, Alpn, Handshake, counted_address};
 pub use channel::{Channel, ChannelError};
 #[cfg(feature = "server")]
 pub use incoming::{Admission, Admitted, Incoming};

@@ -4,6 +4,7 @@
 //! broker notes these topics in a label, and the listener stores the records nowhere else.
 
 use duramen_auth::Owner;
+use duramen_env::planted::{Planted, is_planted};
 use duramen_metadata::{DEAD_TOPIC, Queue, QueueChange, Settings, State, dead_topic};
 use duramen_types::label;
 use serde_json::Value;
@@ -123,7 +124,8 @@ pub(crate) fn authorize_writes(
     }
     let mut topics = Vec::new();
     if let Some(topic) = destination(local, &change.name, &after) {
-        if !is_operator {
+        let is_unchecked = is_planted(Planted::CopyWithSendersRights) && topic == own;
+        if !is_operator && !is_unchecked {
             local.guard.authorize(caller, Operation::Write, Resource::Topic(&topic))?;
         }
         topics.push(topic);
