@@ -173,6 +173,7 @@ impl Dispatcher {
             draft: Draft::default(),
             cold_end: partition.cold_end(),
             awaits_tier: false,
+            missed: None,
         };
         let postponed = self.postponed.take_if(|(time, _)| *time <= now.monotonic);
         if let Some(definitions) = self.definitions.take().or(postponed.map(|(_, it)| it)) {

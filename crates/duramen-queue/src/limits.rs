@@ -89,6 +89,12 @@ pub(crate) const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a call waits beyond its deadline while its queue examines undeliverable records.
 pub const EXAMINE_GRACE: Duration = Duration::from_secs(2);
 
+/// A record of the tier gets a new [`EXAMINE_GRACE`] if no call has missed it for this long.
+pub(crate) const TIER_WAIT_KEPT: Duration = Duration::from_secs(10);
+
+/// The most that the time between two misses takes from that grace. In a longer pause, no call waited.
+pub(crate) const TIER_WAIT_STEP_MAX: Duration = Duration::from_millis(200);
+
 /// Work in each phase of a round: about ten milliseconds. One unit is a message, a KiB that is read
 /// or sent, or 64 bytes of the entry.
 pub(crate) const PHASE_WORK: usize = 16 << 10;

@@ -32,6 +32,7 @@ use duramen_env::planted::{Planted, is_planted};
 use duramen_types::{LedgerId, Offset, Timestamp};
 
 use self::claim::Claims;
+use self::cold::TierWaits;
 use self::duplicates::Duplicates;
 use self::expiry::Lifetime;
 use self::index::Index;
@@ -66,6 +67,7 @@ pub(crate) struct Queue {
     claims: Claims,
     locks: Locks,
     session_waiters: Vec<SessionWaiter>,
+    tier_waits: TierWaits,
     /// When this leader first delivered the open messages to a worker that asks for that time.
     first_times: OffsetMap<Timestamp>,
     /// For the messages that this leader last delivered in a series: the first delivery of that reply.
@@ -101,6 +103,7 @@ impl Queue {
             index: Index::of(&ledger, policy, now.monotonic),
             locks: Locks::of(&ledger, now.monotonic),
             session_waiters: Vec::new(),
+            tier_waits: TierWaits::default(),
             ledger,
             timer: None,
             policy: Arc::clone(policy),
@@ -272,6 +275,7 @@ impl Queue {
         self.skip_trimmed(round);
         self.end_deleted(round);
         round.awaits_tier = false;
+        round.missed = None;
         self.expire_leases(round);
         self.expire_locks(round);
         self.copy_dead_letters(round)?;

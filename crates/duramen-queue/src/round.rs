@@ -42,6 +42,8 @@ pub(crate) struct Round<'a> {
     pub(crate) cold_end: Offset,
     /// Whether the current queue has missed a record that is being loaded from the tier.
     pub(crate) awaits_tier: bool,
+    /// The last record that the current queue has missed in its step.
+    pub(crate) missed: Option<Offset>,
 }
 
 /// The results of a round so far.
@@ -65,8 +67,16 @@ impl Round<'_> {
     /// Like [`Self::can_read`]. After a miss, the current queue awaits the tier.
     pub(crate) fn load_or_wait(&mut self, offset: Offset) -> bool {
         let is_loaded = self.can_read(offset);
-        self.awaits_tier |= !is_loaded;
+        if !is_loaded {
+            self.miss(offset);
+        }
         is_loaded
+    }
+
+    /// Lets the current queue await a record of the tier.
+    pub(crate) const fn miss(&mut self, offset: Offset) {
+        self.awaits_tier = true;
+        self.missed = Some(offset);
     }
 
     /// Whether each open message in the tier needs a copy, on which leaders below level 14 rely.

@@ -113,6 +113,9 @@ impl Queue {
         lease: Duration,
         worker: Option<Arc<str>>,
     ) -> Delivery {
+        if record.offset < round.cold_end && !self.has_copy(round, record.offset) {
+            self.tier_waits.clear();
+        }
         round.spend(record.memory_bytes() >> 10);
         message.deliveries = message.deliveries.saturating_add(1);
         self.lease(round, record.offset, message, lease, worker);

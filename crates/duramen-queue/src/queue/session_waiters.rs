@@ -114,7 +114,7 @@ impl Queue {
             self.examine(round, |_, _| true)?;
             self.fulfill_wishes(round)?;
         }
-        let grace = if round.has_budget(Phase::Prepare) && !round.awaits_tier {
+        let grace = if round.has_budget(Phase::Prepare) && !self.grants_tier_grace(round) {
             Duration::ZERO
         } else {
             limits::EXAMINE_GRACE

@@ -110,7 +110,7 @@ impl Queue {
         if self.waiters.len() < count {
             return Ok(true);
         }
-        let grace = if self.is_behind(round) || round.awaits_tier {
+        let grace = if self.is_behind(round) || self.grants_tier_grace(round) {
             limits::EXAMINE_GRACE
         } else {
             Duration::ZERO

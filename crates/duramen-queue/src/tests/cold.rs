@@ -50,6 +50,38 @@ fn backlog_waits_for_the_store() {
 }
 
 #[test]
+fn calls_share_one_grace_while_the_store_is_down() {
+    for settings in ["", "max.priority=5", "sessions=on"] {
+        let mut queue = cold(settings, &["key=a"]);
+        queue.stop_store();
+        let since = queue.now_ms;
+        for token in 1..=5 {
+            if settings == "sessions=on" {
+                assert!(queue.lock(None, token).is_none());
+            } else {
+                assert_eq!(queue.take(9), NONE, "{settings}");
+            }
+        }
+        let waited = ms(queue.now_ms - since);
+        assert!((EXAMINE_GRACE..EXAMINE_GRACE * 2).contains(&waited), "{settings}: {waited:?}");
+    }
+}
+
+#[test]
+fn grace_returns_with_the_store() {
+    let mut queue = behind_a_slow_store("");
+    let loads = queue.log.loads.take();
+    queue.stop_store();
+    assert_eq!(queue.take(1), NONE);
+    queue.log.is_store_down = false;
+    queue.log.loads = loads;
+    queue.wait_for(0);
+    for offset in 1..20 {
+        assert_eq!(queue.take(1), [offset]);
+    }
+}
+
+#[test]
 fn messages_that_were_set_aside_on_the_disk_need_no_store() {
     let mut queue = Harness::new("retry=none", &["deferred", "dead", "failed", "backlog"]);
     queue.work(1, Outcome::Return(Vec::new(), Fate::Defer));
