@@ -104,6 +104,16 @@ def test_restore_continues_after_the_only_object_although_it_is_damaged(tmp_path
         assert node("consume events --offset 1 --count 1") == ["1"]
 
 
+def test_backup_of_a_damaged_object_does_not_blame_the_connection(tmp_path):
+    stored = make_tier(3)
+    stored[key(1, 2)] = bytes(len(stored[key(1, 2)]))
+    with node_with(tmp_path, stored) as (node, _):
+        node(f"restore {SOURCE}")
+        node("backup copy --timeout 3s", code=1)
+        assert f"{key(1, 2)} is damaged" in node.notes
+        assert "try: `duramen doctor`" in node.notes
+
+
 def test_restore_gives_the_reason_if_the_store_stalls_at_the_oldest_object(tmp_path):
     ended = threading.Event()
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_env::Random;
-use duramen_proto::v1::ErrorCode;
+use duramen_proto::v1::{self, ErrorCode};
 use tokio::time::Instant;
 
 use crate::failure::Failure;
@@ -53,6 +53,8 @@ pub(crate) struct Attempts {
     backoff: Backoff,
     unknown_topic: u32,
     maybe_done: bool,
+    /// The latest refusal and its time, if only redirects have followed it.
+    refusal: Option<(Box<v1::Error>, Instant)>,
 }
 
 impl Attempts {
@@ -65,6 +67,7 @@ impl Attempts {
             backoff: Backoff::default(),
             unknown_topic: 0,
             maybe_done: false,
+            refusal: None,
         }
     }
 
@@ -120,11 +123,28 @@ impl Attempts {
                 what: self.what,
                 after: self.allowed,
                 maybe_done: self.maybe_done,
-                last: Some(Arc::new(failure.into_error())),
+                last: Some(Arc::new(self.cause_of_timeout(failure))),
             });
+        }
+        match failure {
+            Failure::Refused(error) if error.code() == ErrorCode::NotLeader => {}
+            Failure::Refused(error) => self.refusal = Some((error, Instant::now())),
+            _ => self.refusal = None,
         }
         tokio::time::sleep(wait).await;
         Ok(())
+    }
+
+    /// A recent refusal says more than a redirect, or an attempt that the deadline has cut off.
+    fn cause_of_timeout(&self, last: Failure) -> ClientError {
+        let is_cut_off = matches!(last, Failure::Lost(_)) && Instant::now() >= self.deadline;
+        let says_little = is_cut_off || last.code() == Some(ErrorCode::NotLeader);
+        match &self.refusal {
+            Some((refusal, at)) if says_little && at.elapsed() < self.allowed / 2 => {
+                Failure::Refused(refusal.clone()).into_error()
+            }
+            _ => last.into_error(),
+        }
     }
 }
 
@@ -149,9 +169,36 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn timeout_names_the_refusal_before_an_attempt_that_was_cut_off() {
+        let random = SeededRandom::new(1);
+        let lost = Failure::Lost(ClientError::Connection {
+            address: "node".into(),
+            reason: "no answer".into(),
+        });
+        let refused = |code: ErrorCode, message: &str| {
+            let error =
+                v1::Error { code: code.into(), message: message.into(), ..Default::default() };
+            Failure::Refused(Box::new(error))
+        };
+        let redirect = refused(ErrorCode::NotLeader, "redirect");
+        for (start_s, between, expected) in
+            [(25, &redirect, "tier"), (25, &lost, "no answer"), (0, &redirect, "no answer")]
+        {
+            let mut attempts = Attempts::new("call", Duration::from_secs(30));
+            tokio::time::sleep(Duration::from_secs(start_s)).await;
+            attempts.again(refused(ErrorCode::Unavailable, "tier"), &random).await.unwrap();
+            attempts.again(between.clone(), &random).await.unwrap();
+            tokio::time::sleep_until(attempts.deadline()).await;
+            let error = attempts.again(lost.clone(), &random).await.unwrap_err();
+            assert!(error.to_string().contains(expected), "{error}");
+            assert!(attempts.maybe_done());
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn retry_waits_as_long_as_a_quota_requires() {
         let code = ErrorCode::Overloaded.into();
-        let error = duramen_proto::v1::Error { code, retry_after_ms: 3_000, ..Default::default() };
+        let error = v1::Error { code, retry_after_ms: 3_000, ..Default::default() };
         let (start, mut attempts) =
             (Instant::now(), Attempts::new("call", limits::REQUEST_TIMEOUT));
         attempts.again(Failure::Refused(Box::new(error)), &SeededRandom::new(1)).await.unwrap();
