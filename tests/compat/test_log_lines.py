@@ -54,3 +54,13 @@ def test_ordinary_work_is_logged_by_name_once_and_without_alarms(tmp_path):
     changes = sorted(it["partition"] for it in lines("changed the replicas.*orders"))
     assert changes == [f"orders-{number}" for number in range(PARTITIONS)]
     assert lines("made progress|planned change") == []
+
+
+def test_mistyped_level_is_accepted_with_a_warning(tmp_path):
+    with Servers(tmp_path, 1, "--log warning,audit,h2=off") as servers:
+        servers.start([1], "off")
+        warnings = [json.loads(it)["message"] for it in (tmp_path / "1.log").read_text().splitlines() if "not a log level" in it]
+        assert [it.split()[0] for it in warnings] == ["`warning`"]
+        for level in "WARN", "eror":
+            servers.run(f"topic list --log {level}", login="")
+        assert re.findall(r"warning: `(\w+)` is not a log level", servers.printed) == ["eror"]

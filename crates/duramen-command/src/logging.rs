@@ -18,6 +18,9 @@ use tracing_subscriber::fmt::writer::MakeWriterExt as _;
 use self::topic_names::NamedTopics;
 pub use self::topic_names::name_topics;
 use crate::error::CliError;
+use crate::output;
+
+const LEVELS: &str = "the levels are off, error, warn, info, debug and trace";
 
 /// The format of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
@@ -64,10 +67,34 @@ pub fn init(options: &LogOptions, default: &str) -> Result<(), CliError> {
             .try_init(),
     };
     started.map_err(|error| CliError::Failed(format!("could not start logging: {error}")))?;
+    for word in text.split(',').filter(|it| is_unknown_word(it)) {
+        warn_unfiltered(
+            options,
+            &format!(
+                "`{word}` is not a log level, so it selects only a module of that name; {LEVELS}"
+            ),
+        );
+    }
     if available != text {
         tracing::warn!("this build has no levels below info, so the log filter is {available}");
     }
     Ok(())
+}
+
+/// Whether a directive is a single word that is neither a level nor one of the usual targets.
+fn is_unknown_word(directive: &str) -> bool {
+    let word = directive.trim();
+    let is_target = ["duramen", "audit", "openraft"].iter().any(|it| word.starts_with(*it));
+    !is_target && !word.contains(['=', ':', '[', ']']) && word.parse::<LevelFilter>().is_err()
+}
+
+/// Writes a warning that the filter cannot hide.
+fn warn_unfiltered(options: &LogOptions, message: &str) {
+    let line = match options.format.unwrap_or_default() {
+        LogFormat::Text => format!("warning: {message}"),
+        LogFormat::Json => serde_json::json!({ "level": "WARN", "message": message }).to_string(),
+    };
+    output::note(&line);
 }
 
 /// Replaces the levels `debug` and `trace` in a filter with `info`.
