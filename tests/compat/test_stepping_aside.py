@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import re
 import signal
 import socket
 import struct
@@ -61,6 +62,9 @@ def test_node_whose_disk_hangs_gets_no_replicas_and_gives_no_stale_answers(tmp_p
         producer.produce("earlier", b"starts a sync")
         for node in 1, 2:
             wait_for(lambda node=node: run(node, "cluster describe")["nodes"][2]["sickness"] == "its disk hangs")
+        assert re.search(r"(?m)^ *3 +sick ", servers.run("node list", login=f"--servers {HOST}:{servers.port(1, GRPC)}"))
+        assert run(1, "node list")["nodes"][2]["sickness"] == "its disk hangs"
+        assert run(1, "top --once")["nodes"][2]["state"] == "sick"
 
         run(1, "topic create later --partitions 6 --replicas 2")
         assert {node for it in run(1, "topic describe later")["partitions"] for node in it["replicas"]} == {1, 2}

@@ -68,7 +68,12 @@ async fn list(client: ClientArgs, context: Context) -> Result<(), CliError> {
     let admin = client.connect(&context).await?.admin();
     let nodes = admin.describe_cluster().await?.nodes;
     let loads = admin.describe_balance().await?.nodes;
-    let nodes = nodes.iter().map(|node| (node, loads.get(&node.id)));
+    let health = admin.describe_health().await?;
+    let nodes = nodes.iter().map(|node| {
+        let sickness =
+            health.iter().find(|it| it.id == node.id).and_then(|it| it.sickness.as_deref());
+        (node, loads.get(&node.id), sickness)
+    });
     if context.json {
         return output::json(&json!({ "nodes": nodes.map(object).collect::<Vec<_>>() }));
     }
@@ -76,7 +81,10 @@ async fn list(client: ClientArgs, context: Context) -> Result<(), CliError> {
     table::print(&header, nodes.map(row).collect())
 }
 
-fn object((node, load): (&NodeDescription, Option<&NodeLoad>)) -> Value {
+/// A node, its load, and why it has stepped aside.
+type Listed<'a> = (&'a NodeDescription, Option<&'a NodeLoad>, Option<&'a str>);
+
+fn object((node, load, sickness): Listed<'_>) -> Value {
     json!({
         "node": node.id.get(),
         "grpc": node.address,
@@ -90,12 +98,14 @@ fn object((node, load): (&NodeDescription, Option<&NodeLoad>)) -> Value {
         "bytes_per_second": load.map(|load| load.bytes_per_second),
         "free_bytes": load.map(|load| load.free_bytes),
         "disk_full": node.disk_full,
+        "sickness": sickness,
     })
 }
 
-fn row((node, load): (&NodeDescription, Option<&NodeLoad>)) -> Vec<String> {
+fn row((node, load, sickness): Listed<'_>) -> Vec<String> {
     let states = [
-        (node.alive, "up"),
+        (node.alive && sickness.is_none(), "up"),
+        (sickness.is_some(), "sick"),
         (!node.alive, "down"),
         (node.leaving, "leaving"),
         (node.disk_full, "full"),

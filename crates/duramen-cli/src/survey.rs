@@ -39,6 +39,13 @@ impl SurveyedNode {
         self.view.is_none() && !self.listed.alive
     }
 
+    /// Whether the node has stepped aside, according to itself or to the node that listed it.
+    pub(crate) fn is_sick(&self) -> bool {
+        let entries = self.view.iter().flat_map(|view| &view.nodes);
+        let mut own = entries.filter(|it| it.node.as_ref().is_some_and(|node| node.id == self.id));
+        self.listed.sickness.is_some() || own.any(|it| it.sickness.is_some())
+    }
+
     /// Returns the partitions of the report with the names of their topics.
     pub(crate) fn partitions(&self) -> impl Iterator<Item = (&str, &v1::PartitionReport)> {
         let topics = self.report.iter().flat_map(|report| &report.topics);

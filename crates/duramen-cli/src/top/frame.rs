@@ -101,6 +101,7 @@ impl NodeRow {
         let report = node.report.as_ref();
         let state = match (&node.error, report) {
             (Some(_), _) if node.is_down() => "down",
+            _ if node.is_sick() => "sick",
             (Some(_), _) => "silent",
             (None, None) => "old",
             _ if node.listed.leaving => "leaving",
