@@ -188,7 +188,7 @@ impl Archive {
         let is_newest = self.numbers().await?.last() < Some(&number);
         if !has_files || !is_newest {
             return Err(CliError::Failed(format!(
-                "another process has changed {}: run the backup again",
+                "another process has changed {} meanwhile, so this run was discarded",
                 self.location
             )));
         }
@@ -379,7 +379,8 @@ mod tests {
         let archive = &Archive::create(dir.path().to_str().unwrap()).unwrap();
         let (slow, fast) = (copy(archive, 1).await, copy(archive, 2).await);
         let files = archive.complete(2, &fast).await.unwrap();
-        assert!(archive.complete(1, &slow).await.is_err());
+        let error = archive.complete(1, &slow).await.unwrap_err().to_string();
+        assert!(error.ends_with("this run was discarded"), "{error}");
         archive.prune(NonZeroUsize::MIN, files).await.unwrap();
         assert!(archive.complete(3, &slow).await.is_err());
         assert_eq!(archive.numbers().await.unwrap(), [2].into());

@@ -17,6 +17,10 @@ use crate::format::{Attachment, AttachmentKind, End, LedgerChange, Message};
 use crate::records::Found;
 use crate::round::{Phase, Round};
 
+/// A queue cannot tell these apart: a tier that was switched off looks as if there had been none.
+const TRIM_CAUSES: &str = "by delete-records, with a tier that was switched off or lost objects, \
+                           or beyond retention.hold.bytes in a topic without a tier";
+
 impl Queue {
     /// Copies some of the messages whose records will be deleted. Returns where to continue.
     pub(super) fn carry(
@@ -102,7 +106,7 @@ impl Queue {
             let (queue, (topic, partition)) = (&self.policy.queue, round.partition.name());
             tracing::warn!(
                 queue, topic, %partition, records = skipped,
-                "records were deleted before their delivery: see retention.hold.bytes"
+                "records were deleted before their delivery: {TRIM_CAUSES}"
             );
             self.write(round, LedgerChange::Count(End::Trimmed, skipped));
             self.write(round, LedgerChange::Frontier(start));
