@@ -147,6 +147,15 @@ impl<R: ReplicatedLog> Partition<'_, R> {
         let backlog = needed.backlog.map(|first| first.max(hold.backlog_from));
         let record = backlog.into_iter().chain(needed.open_record).min();
         let trim = limit_trim(&segments, target, Needed { record, backlog, ..needed }, hold)?;
+        debug_assert!(trim.target.index <= target.index, "a trim passes the retention");
+        debug_assert!(
+            needed.output.is_none_or(|entry| entry >= trim.carry.start_entry),
+            "a trim deletes an unsent output"
+        );
+        debug_assert!(
+            needed.record.is_none() || trim.carry.start_offset <= stable,
+            "a trim deletes records that queues cannot examine yet"
+        );
         // Each trim writes all ledgers twice, so it must free something in return.
         (trim.target.bytes >= 8 * open as u64).then_some(trim)
     }

@@ -55,6 +55,7 @@ impl Progress {
     /// Sets what the disk and the tier hold. The tier counts only if it reaches the local log.
     #[inline]
     pub fn set_stored(&mut self, local_start: Offset, tier: Range<Offset>) {
+        debug_assert!(tier.start <= tier.end, "the tier ends before its start: {tier:?}");
         self.log_start_offset =
             if tier.end >= local_start { tier.start.min(local_start) } else { local_start };
         self.local_start_offset = local_start;

@@ -134,7 +134,9 @@ impl PartitionState {
     /// Records that the log is committed up to the high watermark. Returns the last stable offset.
     #[inline]
     pub fn advance(&mut self, high_watermark: Offset) -> Offset {
-        self.transactions.advance(high_watermark)
+        let stable = self.transactions.advance(high_watermark);
+        debug_assert!(stable <= high_watermark, "the stable offset {stable} is not committed");
+        stable
     }
 
     /// Records that the entries before an index are applied. Returns the offsets in the tier.

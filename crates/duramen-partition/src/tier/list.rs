@@ -182,7 +182,22 @@ impl List {
             next.retired =
                 Some(Retired { generation: next.generation, start: next.offsets().start, at });
         }
-        (next.is_valid() && next.end <= log_end).then_some(next)
+        if !next.is_valid() || next.end > log_end {
+            return None;
+        }
+        debug_assert!(
+            (next.generation, next.end) >= (self.generation, self.end),
+            "a change takes back uploads on which trims rely"
+        );
+        debug_assert!(
+            (next.generation, next.offsets().start) >= (self.generation, self.offsets().start),
+            "a change brings back objects that may be deleted"
+        );
+        debug_assert!(
+            has_dropped || self.oldest.is_none() || next.oldest == self.oldest,
+            "objects leave the list without being retired"
+        );
+        Some(next)
     }
 
     fn append(&mut self, object: Item, page: Option<Item>) -> Option<()> {

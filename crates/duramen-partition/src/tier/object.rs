@@ -157,6 +157,7 @@ impl<R: ReplicatedLog> Partition<'_, R> {
         if next == start {
             return Ok(None);
         }
+        debug_assert!(next <= progress.last_stable_offset, "an object has undecided records");
         let aborted = self.read_aborted(start..next)?;
         let is_complete =
             log.start().base_offset <= start && self.aborted_known_from() == known_from;
