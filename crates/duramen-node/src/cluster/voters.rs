@@ -34,6 +34,11 @@ pub(crate) async fn run(local: &LocalNode) {
         };
         let view = look(local, &group);
         if let Some(voters) = target(&view).or_else(|| spread(&view)) {
+            debug_assert!(has_majority(&voters, &view.alive), "the new voters could not commit");
+            debug_assert!(
+                voters.difference(&view.members.voters).all(|id| view.caught_up.contains(id)),
+                "a learner that lags becomes a voter"
+            );
             match group.exchange_voters(&voters).await {
                 Ok(()) => {
                     let nodes: BTreeSet<_> =

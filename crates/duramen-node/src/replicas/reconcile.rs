@@ -219,6 +219,7 @@ async fn form(local: &LocalNode, placed: &[Placed]) -> bool {
 /// Creates the logs of replicas, and returns their marks. A directory without a mark comes from an
 /// interrupted attempt. It has never been used, and may be incomplete.
 async fn create(local: &LocalNode, batch: &[Placed]) -> Vec<FormedMark> {
+    debug_assert!(batch.iter().all(|it| !it.formed), "an empty log replaces a formed replica");
     let replicas: Vec<_> = batch
         .iter()
         .map(|new| (GroupId::Partition(new.id), new.replica, partition_log(&new.topic)))

@@ -163,12 +163,40 @@ fn due(
         }
         let step = next(&partition, &view, &|replica| state().is_removed(replica));
         if step != Step::Nothing {
+            assert_safe(&step, &partition, &view);
             let group = std::sync::Arc::clone(group);
             due.push(Due { id, group, partition, step });
         }
     }
     waiting.retain(|key, _| awaited.contains(key));
     (due, is_under_way)
+}
+
+/// Asserts what must hold before a step is taken.
+fn assert_safe(step: &Step, partition: &Partition, view: &View) {
+    let is_promoting = partition.replacement.as_ref().is_some_and(|it| it.promoting);
+    match step {
+        Step::AddLearner(id) => {
+            debug_assert!(
+                partition.members().any(|it| it.id == *id && it.formed),
+                "a replica joins its group before it is formed"
+            );
+        }
+        Step::Change { from, to } => {
+            debug_assert!(is_promoting, "the voters change before the metadata announces it");
+            debug_assert!(
+                !view.settled || (view.has_majority_of(from) && view.has_majority_of(to)),
+                "a change of the voters begins without both majorities"
+            );
+        }
+        Step::Finish => {
+            debug_assert!(
+                view.settled && view.members.voters == partition.next_replica_ids(),
+                "replicas are given up while they may still vote"
+            );
+        }
+        Step::Nothing | Step::RemoveLearner(_) | Step::Promote | Step::HandOver => {}
+    }
 }
 
 fn is_close(lag: &ReplicaLag) -> bool {
