@@ -30,6 +30,10 @@ impl Deletion for TierTrim {
 impl Confirmed<TierTrim> {
     /// Commits the change. The objects are deleted later, whatever the settings become.
     pub(crate) async fn commit(&self, group: &RaftGroup, term: Term) -> Result<(), ProposeError> {
+        debug_assert!(
+            !self.is_tiered || !matches!(self.change, Change::Clear(_)),
+            "a tier is cleared while it is switched on"
+        );
         group.commit_tier(&self.change, term).await
     }
 }

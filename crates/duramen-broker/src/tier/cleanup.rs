@@ -86,6 +86,10 @@ impl Job {
             return Err(error);
         }
         let listed: BTreeSet<Name> = items.into_iter().map(|it| it.name).collect();
+        debug_assert!(
+            list.items.last().is_none_or(|it| listed.contains(&it.name)),
+            "the newest object counts as an orphan"
+        );
         keys.retain(|key| Name::parse(key).is_some_and(|name| !listed.contains(&name)));
         self.bucket.delete(&keys).await
     }

@@ -82,6 +82,10 @@ impl Job {
         }
         let Some(mut keep) = self.due_expiry() else { return Ok(()) };
         let end = self.first_kept(&keep).await?.map_or(self.list.end, |it| it.span.start);
+        debug_assert!(
+            end <= self.progress.local_start_offset,
+            "the tier's start passes the local one"
+        );
         let copied = self.copy_messages(&queues, end).await;
         let open = self.handle.group.with_ledgers(|it| it.first_uncopied(keep.first_offset..end));
         keep.needed = open.unwrap_or(keep.needed);
@@ -90,6 +94,11 @@ impl Job {
             Some(first) => Change::Expire(self.list.generation, Box::new(first)),
             None => Change::ExpireAll(self.list.generation, self.list.end),
         };
+        debug_assert!(
+            open.is_none()
+                || matches!(&change, Change::Expire(_, first) if Some(first.span.start) <= open),
+            "an object expires with the only record of an open message"
+        );
         self.commit_confirmed(&queues, ledgers, change).await
     }
 

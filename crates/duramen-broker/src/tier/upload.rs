@@ -100,6 +100,7 @@ impl Job {
             self.bucket.mark(&marker).await?;
         }
         let Some((object, parts)) = self.read(bytes).await? else { return Ok(false) };
+        debug_assert!(object.span.start >= self.list.end, "an upload overlaps the tier");
         notes(&self.handle).clean_term = None;
         self.bucket.pace(object.bytes).await;
         self.store(&object, parts).await?;

@@ -203,6 +203,10 @@ impl Actor {
                 () = group.abandoned(term) => false,
             };
             let answer = if is_stored {
+                debug_assert!(
+                    end <= group.progress().borrow().high_watermark,
+                    "a retry is acknowledged before its records are committed"
+                );
                 // The batch may have been appended by an earlier leader. Its append time is unknown
                 // if it was trimmed.
                 let appended = group.appended_at(base_offset).await;
@@ -225,6 +229,10 @@ impl Actor {
             self.lease_until = self.group.wait_for_write_lease().await;
         }
         let (mut items, records) = self.gathered.take();
+        debug_assert!(
+            items.iter().map(|item| item.records).sum::<u32>() == records,
+            "the acknowledged offsets would differ from those of the entry"
+        );
         let max_timestamp =
             items.iter().map(|item| item.max_timestamp).max().unwrap_or(Timestamp::MIN);
         let payload = gathering::payload(&mut items);
