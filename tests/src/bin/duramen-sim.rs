@@ -14,6 +14,9 @@ use duramen_tests::simulation::{self, FaultKind, Load, Preset, Sweep};
 use rustix::process::{Resource, Rlimit};
 use rustix::time::ClockId;
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Maximum CPU time for one seed, in seconds. The system then ends the process.
 const CPU_MAX_S: u64 = 300;
 
