@@ -1,8 +1,8 @@
 //! Connects replicas: implements openraft's network traits on top of the connections between nodes.
 //!
-//! Each node has two connections to every other node. The *urgent* one is for beats, votes, heartbeats,
+//! Each node has three connections to every other node. The *urgent* one is for beats, votes, heartbeats,
 //! transfers and snapshots. The *bulk* one is for entries, so that many entries cannot delay a
-//! vote. All groups share these connections, and take turns on the bulk one. When a connection is
+//! vote. All partitions take turns on it, and the third is a bulk one for the metadata. When a connection is
 //! lost or makes no progress, requests in flight fail. Replicas
 //! that lost acknowledged entries are detected here, and their responses are ignored.
 

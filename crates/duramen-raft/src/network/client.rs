@@ -182,7 +182,12 @@ impl GroupNetwork {
             .get(&self.target.to)
             .copied()
             .ok_or_else(|| unreachable("the replica's node is not known here"))?;
-        self.links.get(node, class).ok_or_else(|| unreachable("the node's address is not known"))
+        let link = if class == pb::LinkClass::Bulk && self.target.group == GroupId::Metadata {
+            self.links.for_metadata(node)
+        } else {
+            self.links.get(node, class)
+        };
+        link.ok_or_else(|| unreachable("the node's address is not known"))
     }
 
     /// Waits for the bulk link, so that nothing is read or retried for a node that is away. openraft

@@ -40,6 +40,8 @@ struct Peer {
     address: String,
     urgent: Arc<Link>,
     bulk: Arc<Link>,
+    /// A bulk link for the metadata alone. Calls wait for it, so it must not queue behind records.
+    metadata: Arc<Link>,
     /// When it was found to have stopped answering beats.
     silent_since: Option<Instant>,
 }
@@ -124,6 +126,7 @@ impl Links {
             address: address.to_owned(),
             urgent: link(pb::LinkClass::Urgent),
             bulk: link(pb::LinkClass::Bulk),
+            metadata: link(pb::LinkClass::Bulk),
             silent_since: None,
         };
         peers.insert(node, peer);
@@ -150,6 +153,11 @@ impl Links {
             pb::LinkClass::Bulk => &peer.bulk,
             pb::LinkClass::Urgent | pb::LinkClass::Unspecified => &peer.urgent,
         }))
+    }
+
+    /// Returns the link for the entries and snapshots of the metadata.
+    pub(super) fn for_metadata(&self, node: NodeId) -> Option<Arc<Link>> {
+        self.lock().get(&node).map(|peer| Arc::clone(&peer.metadata))
     }
 
     /// Sends a beat to a node, if it is reachable.

@@ -132,3 +132,19 @@ fn small_write_passes_the_backlog_of_partitions_that_also_wait_for_a_commit() {
     let sent = sent_for_a_commit(&mut cluster);
     assert!(sent < 8 << 20, "{sent}");
 }
+
+#[test]
+fn metadata_does_not_queue_behind_records() {
+    let mut cluster = Cluster::of_three(126);
+    cluster.form(GroupId::Metadata, &[1, 2, 3]);
+    cluster.node(1).gate.set_route(address(3), Route::Slow { bytes_per_ms: 1_000 });
+    write(&mut cluster, 1, PARTITION, 30);
+    let before = cluster.node(1).gate.written(&address(3));
+    let tip = cluster.group(3, GroupId::Metadata).log_tip();
+    let _writing = cluster.start_writing(1, GroupId::Metadata, 1);
+    cluster.until("the metadata has arrived", |cluster| {
+        cluster.group(3, GroupId::Metadata).log_tip() != tip
+    });
+    let sent = cluster.node(1).gate.written(&address(3)) - before;
+    assert!(sent < 300_000, "{sent}");
+}
