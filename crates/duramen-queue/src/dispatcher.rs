@@ -219,6 +219,12 @@ impl Dispatcher {
         }
     }
 
+    /// Compares each queue's index with one that is rebuilt from its ledger.
+    #[cfg(test)]
+    pub(crate) fn assert_indexes_match_ledgers(&self) {
+        self.queues.running.values().for_each(|queue| queue.assert_index_matches_ledger());
+    }
+
     /// Returns the leader's copy of the replicated state.
     #[cfg(test)]
     pub(crate) fn ledgers(&self) -> Ledgers {

@@ -1,5 +1,7 @@
 //! The leader's state of one queue in one partition: its ledger, indexes and waiting calls.
 
+#[cfg(test)]
+mod audit;
 mod carry;
 mod claim;
 mod cold;

@@ -33,14 +33,14 @@ pub(super) struct Head {
 }
 
 /// The messages of one key.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 struct Line {
     messages: BTreeMap<(Rank, Offset), Role>,
     /// Number of messages that are ready or suspects.
     ready: usize,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Keys {
     lines: BTreeMap<NonZeroU64, Line>,
     /// Ready messages behind a dead one.

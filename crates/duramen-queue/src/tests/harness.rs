@@ -100,7 +100,8 @@ impl Harness {
         self.run();
     }
 
-    fn decide(&mut self) -> Decisions {
+    /// Runs one round without committing its entry.
+    pub(super) fn decide(&mut self) -> Decisions {
         self.log.loads.iter().for_each(|loads| loads.borrow_mut().finish());
         let time = self.time();
         let reached = if self.clocks_agree { time } else { Timestamp::MIN };
@@ -122,6 +123,7 @@ impl Harness {
         }
         if self.follower.open_messages() + self.follower.outbox.routes.len() < 200 {
             assert_eq!(self.leader.ledgers(), self.follower);
+            self.leader.assert_indexes_match_ledgers();
         }
         for (ticket, reply) in replies {
             assert_eq!(self.replies.insert(ticket, reply), None, "a call has two replies");
