@@ -88,6 +88,8 @@ impl Queue {
         let own = self.series.get(offset);
         let is_own = |leased| own.is_some() && self.series.get(leased) == own;
         message.is_unanswered
+            // The time of the delivery is gone with the lease, so the timeout would start again.
+            && self.policy.worker_timeout.is_none()
             && self.lease_room() > 0
             && self.first_of_key(message, Rank::Leased).is_none_or(is_own)
     }

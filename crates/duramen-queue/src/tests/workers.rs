@@ -70,3 +70,12 @@ fn active_worker_needs_a_name() {
     let reply = Harness::new("active.workers=one", &["m"]).call(Call::Take(request("", 1, 0)));
     assert!(reply.unwrap_err().to_string().contains("needs a name"));
 }
+
+#[test]
+fn lease_is_not_resumed_after_the_timeout() {
+    let mut queue = Harness::new("worker.timeout=5s; retry=none", &["m"]);
+    queue.take(1);
+    queue.advance(5_000);
+    assert_eq!(queue.answer(queue.held[&0].id, Outcome::Resume(ms(5_000))), Settled::LeaseLost);
+    assert_eq!((queue.take(1), queue.held[&0].attempt), (vec![0], 2));
+}
