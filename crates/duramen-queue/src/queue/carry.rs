@@ -119,7 +119,7 @@ impl Queue {
             && let Some(offset) =
                 self.ledger.messages.first().filter(|first| *first < self.first_offset)
         {
-            self.end(round, offset, End::Trimmed);
+            self.remove(round, offset, End::Trimmed);
         }
     }
 }

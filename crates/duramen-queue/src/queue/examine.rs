@@ -240,7 +240,7 @@ impl Queue {
         }
         let is_open = self.message(offset).is_some_and(is_meant);
         if is_open {
-            self.end(round, offset, End::Canceled);
+            self.remove(round, offset, End::Canceled);
         }
         Ok(is_open)
     }

@@ -83,6 +83,13 @@ impl Queue {
         }
     }
 
+    /// Ends a message on behalf of a user. Later ones of its series may have waited for that.
+    pub(super) fn remove(&mut self, round: &mut Round<'_>, offset: Offset, end: End) {
+        let Some(message) = self.message(offset) else { return };
+        self.end(round, offset, end);
+        self.continue_series(round, &message);
+    }
+
     /// Whether the worker whose lease has expired can have the message back.
     pub(super) fn can_resume(&self, offset: Offset, message: &Message) -> bool {
         let own = self.series.get(offset);

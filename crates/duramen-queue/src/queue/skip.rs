@@ -19,7 +19,7 @@ impl Queue {
             if !round.has_budget(Phase::Prepare) {
                 return Ok(Reply::Purged { removed, next: Some(to) });
             }
-            self.end(round, offset, End::Canceled);
+            self.remove(round, offset, End::Canceled);
             removed += 1;
         }
         Ok(Reply::Purged { removed, next: None })

@@ -194,3 +194,18 @@ fn late_answer_does_not_overtake_an_expired_message() {
     assert_eq!(queue.report(2, done_with([record("x")])), Settled::LeaseLost);
     assert_eq!(queue.series(9), [0, 1, 2, 3]);
 }
+
+#[test]
+fn early_acknowledgement_counts_when_a_user_removes_the_earlier_message() {
+    for call in [Some(Call::Cancel(at(0))), Some(Call::Skip(Start::Offset(at(1)))), None] {
+        let mut queue = three_leased("");
+        assert_eq!([1, 2].map(|it| queue.report(it, Outcome::DoneInTurn)), [Settled::Early; 2]);
+        if let Some(call) = call {
+            queue.call(call).unwrap();
+        } else {
+            queue.definitions.first_offset = at(1);
+            queue.redefine();
+        }
+        assert_eq!((queue.ended(End::Done), queue.series(9)), (2, vec![3]));
+    }
+}
