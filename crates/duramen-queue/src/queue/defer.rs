@@ -6,6 +6,7 @@ use bytes::Bytes;
 use duramen_types::Offset;
 
 use super::locks::WITH_THE_LOCK;
+use super::ready::Facts;
 use super::{CallError, Queue};
 use crate::call::{DeliveryId, Fate, Outcome, Reply, Settled, Taken, Ticket};
 use crate::error::{QueueError, ReadError};
@@ -55,7 +56,7 @@ impl Queue {
 
     /// Returns `false` if the record could no longer be delivered.
     fn change_headers(
-        &self,
+        &mut self,
         round: &mut Round<'_>,
         offset: Offset,
         headers: BTreeMap<String, Option<Bytes>>,
@@ -65,6 +66,11 @@ impl Queue {
         stored.record.headers.extend(headers.into_iter().filter(|(_, value)| value.is_some()));
         let fits = stored.record.memory_bytes() <= limits::MESSAGE_BYTES_MAX;
         if fits {
+            // The headers include the priority and the time to live.
+            if self.policy.looks_ahead() {
+                self.index.ready.learn(offset, Facts::of(&stored.record, &self.policy));
+            }
+            self.front.take_if(|(front, _)| *front == offset);
             round.attach(self.id, offset, Attachment::Record(stored));
         }
         Ok(fits)

@@ -124,3 +124,19 @@ fn dead_letter_moves_only_if_its_topic_exists() {
         assert_eq!((queue.ended(End::Moved), queue.summary().dead), (moved, 1 - moved));
     }
 }
+
+#[test]
+fn returned_message_has_its_new_priority() {
+    let mut queue = Harness::new("max.priority=5; retry=none", &["a", "duramen-priority=5"]);
+    let changes = vec![(headers::PRIORITY.into(), None)];
+    assert_eq!(queue.work(1, Outcome::Return(changes, Fate::Retry)), [1]);
+    assert_eq!(queue.take(9), [0, 1]);
+}
+
+#[test]
+fn returned_message_has_its_new_time_to_live() {
+    let mut queue = Harness::new("retry=none", &["ttl=100"]);
+    queue.work(1, Outcome::Return(vec![(headers::TTL.into(), None)], Fate::Retry));
+    queue.advance(200);
+    assert_eq!(queue.take(9), [0]);
+}
