@@ -53,7 +53,7 @@ impl Queue {
     pub(super) fn expire_front(&mut self, round: &mut Round<'_>) -> Result<(), ReadError> {
         while round.has_budget(Phase::Prepare) {
             let unexamined = self.has_backlog(round).then_some(self.ledger.frontier);
-            let Some(offset) = self.index.ready.oldest().or(unexamined) else { break };
+            let Some(offset) = self.index.oldest().or(unexamined) else { break };
             let is_known = self.front.is_some_and(|(front, _)| front == offset);
             if unexamined == Some(offset) && !is_known && !round.load_or_wait(offset) {
                 break;
@@ -94,9 +94,16 @@ impl Queue {
         if !self.policy.is_eager() {
             return None;
         }
-        let oldest = self.index.ready.oldest().filter(|offset| *offset < round.cold_end);
-        if oldest.is_some() && oldest != self.front.map(|(front, _)| front) {
-            return Some(round.now.monotonic + limits::COLD_INTERVAL);
+        if let Some(oldest) = self.index.oldest()
+            && self.front.is_none_or(|(front, _)| front != oldest)
+        {
+            if oldest < round.cold_end {
+                return Some(round.now.monotonic + limits::COLD_INTERVAL);
+            }
+            // An overflow or a session has taken the message whose lifetime the queue knows.
+            if self.policy.keeps_expired {
+                return Some(round.now.monotonic);
+            }
         }
         let end = self.front.and_then(|(_, it)| it.end).filter(|end| *end >= round.now.reached);
         end.map(|end| round.now.check_at(end)).into_iter().chain(self.promotion_due(round)).min()

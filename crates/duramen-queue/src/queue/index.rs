@@ -138,6 +138,11 @@ impl Index {
         }
     }
 
+    /// The deliverable message with the lowest offset, which may be a suspect.
+    pub(super) fn oldest(&self) -> Option<Offset> {
+        self.ready.oldest().into_iter().chain(self.suspects.first()).min()
+    }
+
     /// Returns the earlier message of its key for which a ready message waits.
     pub(super) fn blocker(&self, offset: Offset, message: &Message) -> Option<Head> {
         self.keys.head(message.key?).filter(|head| head.offset != offset)

@@ -61,3 +61,25 @@ fn worker_whose_share_has_expired_gets_the_next_message() {
         (at(2), 9)
     );
 }
+
+#[test]
+fn suspect_expires_without_a_worker() {
+    let mut queue = Harness::new("lease=1s; retry=none; max.deliveries=2; ttl=2s", &["m"]);
+    queue.take(1);
+    queue.advance(2_001);
+    assert_eq!(queue.ended(End::Expired), 1);
+}
+
+#[test]
+fn message_is_buried_on_time_after_the_older_one_has_left() {
+    for settings in ["max.length=1; overflow=drop", "sessions=on"] {
+        let mut queue =
+            Harness::new(&format!("expired=bury; {settings}"), &["key=a", "key=b ttl=5"]);
+        if settings == "sessions=on" {
+            let lock = queue.lock(None, 1).unwrap();
+            queue.take_in(&lock, 1, &[]);
+        }
+        queue.advance(6);
+        assert_eq!(queue.peek(1).cause, Some(DeadCause::Expired), "{settings}");
+    }
+}
