@@ -90,6 +90,19 @@ impl Ledger {
             }
             LedgerChange::Worker(_) | LedgerChange::Attach(..) => {}
         }
+        // These hold after any changes, even those that no leader writes.
+        debug_assert!(
+            self.deferred.len() <= self.messages.len(),
+            "a deferred message must be open"
+        );
+        debug_assert!(
+            self.attachments.places.len() <= 2 * self.messages.len(),
+            "a copy and an error text must end with their message"
+        );
+        debug_assert!(
+            self.sessions.states.places.len() <= self.sessions.all.len(),
+            "a state must end with its session"
+        );
     }
 
     /// Returns the changes that rebuild this ledger.
@@ -169,6 +182,10 @@ impl Attachments {
             Some(count) if *count > 1 => *count -= 1,
             _ => drop(self.entries.remove(&place.entry)),
         }
+        debug_assert!(
+            !self.places.is_empty() || (self.entries.is_empty() && self.bytes == 0),
+            "removed attachments must not hold retention back"
+        );
     }
 }
 

@@ -112,10 +112,11 @@ impl Ledgers {
         let mut ledgers = Self::default();
         ledgers.apply(LedgerEntry::ZERO, bytes)?;
         if is_planted(Planted::CheckpointWithoutLedger) {
-            ledgers
-                .ledgers
-                .values_mut()
-                .for_each(|it| Arc::make_mut(it).messages = Default::default());
+            for ledger in ledgers.ledgers.values_mut().map(Arc::make_mut) {
+                ledger.messages = Default::default();
+                ledger.deferred = Default::default();
+                ledger.attachments = Default::default();
+            }
             ledgers.open_messages = ledgers.ledgers.values().map(|it| it.load()).sum();
         }
         Ok(ledgers)

@@ -290,6 +290,11 @@ impl Queue {
             self.enforce_limits(round)?;
         }
         self.serve_claims(round)?;
+        debug_assert_eq!(
+            self.index.len(),
+            self.ledger.messages.len(),
+            "the index must have each open message once"
+        );
         if !round.has_budget(Phase::Prepare) {
             return Ok(Some(round.now.monotonic));
         }
@@ -361,6 +366,10 @@ impl Queue {
 
     /// Applies a change to the ledger and adds it to the round's entry.
     fn write(&mut self, round: &mut Round<'_>, change: LedgerChange) {
+        debug_assert!(
+            !matches!(change, LedgerChange::Frontier(new) if new <= self.ledger.frontier),
+            "only a reset may move the frontier back"
+        );
         round.open_messages -= self.ledger.load();
         self.ledger.apply(&change);
         round.open_messages += self.ledger.load();
@@ -379,6 +388,11 @@ impl Queue {
             message.state = State::Deferred;
         }
         if let Some(old) = self.message(offset) {
+            // A damaged ledger can have messages beyond its frontier, which are opened again.
+            debug_assert!(
+                message.deliveries >= old.deliveries || offset >= self.ledger.frontier,
+                "the number of a delivery must not be used twice"
+            );
             self.index.remove(offset, &old, &self.policy);
         }
         self.index.insert(offset, &message, &self.policy, round.now.monotonic);

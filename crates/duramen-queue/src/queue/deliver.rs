@@ -116,6 +116,15 @@ impl Queue {
         if record.offset < round.cold_end && !self.has_copy(round, record.offset) {
             self.tier_waits.clear();
         }
+        debug_assert!(
+            message.state == State::Ready || self.ledger.deferred.get(record.offset).is_some(),
+            "only a ready or a deferred message may be delivered"
+        );
+        debug_assert!(self.lease_room() > 0, "a delivery must not exceed max.in.flight");
+        debug_assert!(
+            message.failures < self.policy.failures_max,
+            "a delivery must not exceed max.deliveries"
+        );
         round.spend(record.memory_bytes() >> 10);
         message.deliveries = message.deliveries.saturating_add(1);
         self.lease(round, record.offset, message, lease, worker);

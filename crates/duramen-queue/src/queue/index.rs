@@ -138,6 +138,12 @@ impl Index {
         }
     }
 
+    /// The number of messages in all states.
+    pub(super) fn len(&self) -> usize {
+        let ready = self.ready.len() + self.suspects.len() + self.keys.blocked + self.keys.parked;
+        ready + self.leases.len() + self.waiting.len() + self.deferred + self.dead.len()
+    }
+
     /// The deliverable message with the lowest offset, which may be a suspect.
     pub(super) fn oldest(&self) -> Option<Offset> {
         self.ready.oldest().into_iter().chain(self.suspects.first()).min()
