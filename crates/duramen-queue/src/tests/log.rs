@@ -25,6 +25,8 @@ pub(super) struct Log {
     next_entry: u64,
     /// The feature level, unless it is the newest.
     pub(super) level: Option<FeatureLevel>,
+    /// The size of the largest deliverable message, unless it is the usual one.
+    pub(super) message_bytes_max: Option<usize>,
     /// The records before this offset are only in the tier.
     pub(super) cold_end: Offset,
     pub(super) is_store_down: bool,
@@ -106,6 +108,10 @@ impl Partition for Log {
 
     fn level(&self) -> FeatureLevel {
         self.level.unwrap_or(FeatureLevel::NEWEST)
+    }
+
+    fn message_bytes_max(&self) -> usize {
+        self.message_bytes_max.unwrap_or(crate::limits::MESSAGE_BYTES_MAX)
     }
 
     fn offsets(&self) -> Range<Offset> {
