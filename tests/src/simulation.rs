@@ -11,6 +11,7 @@
 //! process can run only one seed, because the random state of some libraries is not reset.
 
 mod clients;
+mod clouds;
 mod cost;
 mod dumps;
 mod fault;

@@ -3,8 +3,10 @@
 mod admin;
 mod amqp;
 mod backlog;
+mod clouds;
 mod consumer;
 mod doctor;
+mod drained;
 mod group;
 mod kafka;
 mod member;
@@ -13,6 +15,7 @@ mod probes;
 mod producer;
 mod queue;
 mod servicebus;
+mod settings;
 
 use std::pin::Pin;
 use std::rc::Rc;

@@ -19,6 +19,10 @@ pub enum Load {
     Backlog,
     /// Unreliable workers use a queue with outputs.
     Queue,
+    /// A queue has drawn settings, some of which change.
+    Settings,
+    /// Clients of SQS, Pub/Sub and Azure Storage Queue use a queue each.
+    Clouds,
     /// The members, topics and offsets of a group change.
     Group,
     /// Transactions write to a plain and to a compacted topic.
@@ -41,6 +45,8 @@ impl Load {
         Self::Bulk,
         Self::Backlog,
         Self::Queue,
+        Self::Settings,
+        Self::Clouds,
         Self::Group,
         Self::Transactions,
         Self::Amqp,
@@ -58,6 +64,8 @@ impl Load {
             Self::Bulk => "bulk",
             Self::Backlog => "backlog",
             Self::Queue => "queue",
+            Self::Settings => "settings",
+            Self::Clouds => "clouds",
             Self::Group => "group",
             Self::Transactions => "transactions",
             Self::Amqp => "amqp",
@@ -87,6 +95,7 @@ impl Load {
         match self {
             Self::Records | Self::Bulk | Self::Group => FeatureLevel::BASE,
             Self::Kafka | Self::Queue | Self::Transactions => FeatureLevel::SIX,
+            Self::Settings | Self::Clouds => FeatureLevel::THIRTEEN,
             Self::Backlog | Self::Amqp | Self::ServiceBus => FeatureLevel::THIRTEEN,
             Self::Mixed | Self::DifferentNodes => FeatureLevel::NEWEST,
         }

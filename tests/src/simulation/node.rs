@@ -255,6 +255,7 @@ async fn serve(world: &World, node: &Node, env: &Env) -> Result<(), SimError> {
         Box::pin(serving.map(Ok)),
         Box::pin(kafka),
         Box::pin(amqp),
+        Box::pin(super::clouds::serve(&world.plan, env, &broker)),
         Box::pin(catalogs),
         Box::pin(probe),
         Box::pin(obey(world, node, &broker).map(Ok)),

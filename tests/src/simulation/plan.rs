@@ -22,8 +22,8 @@ pub(super) use self::clients::{
 };
 pub(super) use self::faults::{Episode, Sickness};
 pub(super) use self::topics::{
-    BALANCES, BULK, PROBES, QUEUE_RETENTION_MS, SESSION_JOBS, SESSION_RESULTS, TRANSFER_PARTITIONS,
-    TRANSFERS, TopicPlan,
+    BALANCES, BULK, DEAD_TASKS, PROBES, QUEUE_RETENTION_MS, SESSION_JOBS, SESSION_RESULTS, TASKS,
+    TRANSFER_PARTITIONS, TRANSFERS, TopicPlan,
 };
 use super::load::{Load, Preset};
 use super::rng::Rng;
@@ -122,8 +122,9 @@ impl Plan {
         let divisor = |value: usize| NonZeroUsize::new(value).unwrap_or(NonZeroUsize::MIN);
         self.scale = Scale { counts: divisor(counts), bytes: divisor(bytes) };
         self.memory = MemoryBudget::new(rng.pick(&[1, 4]) * MemoryBudget::BYTES_MIN);
-        let has_history =
-            [Load::Records, Load::Bulk, Load::Transactions].into_iter().any(|it| self.has(it));
+        let has_history = [Load::Records, Load::Bulk, Load::Transactions, Load::Settings]
+            .into_iter()
+            .any(|it| self.has(it));
         if has_history && self.level >= FeatureLevel::THIRTEEN && !self.is_wide && rng.percent(60) {
             self.tier_interval = Some(Duration::from_secs(rng.pick(&[2, 3, 6])));
         }

@@ -25,7 +25,7 @@ use turmoil::Sim;
 
 use super::clients::{RETRY, connect};
 use super::node::{DATA, Node};
-use super::plan::{BALANCES, Plan, TopicPlan};
+use super::plan::{BALANCES, Plan, TASKS, TopicPlan};
 use super::reading::{Reading, read};
 use super::rng::Rng;
 use super::world::World;
@@ -134,7 +134,8 @@ async fn inherit(
             compare(topic, &legacy.topics[&topic.name][at], &readings[at], range.offsets.end)?;
             compare_with_acknowledgements(world, range, &readings[at])?;
         }
-        if topic.is_tiered() {
+        // The restored queue of the tasks may be full, and then refuses producers.
+        if topic.is_tiered() && topic.name != TASKS {
             Box::pin(extend(client, topic, &mut readings)).await?;
         }
         restored.push((topic, readings));

@@ -51,6 +51,8 @@ async fn run_load(world: &World, client: &Client, load: Load) {
                 world.violated(error.to_string());
             }
         }
+        Load::Settings => Box::pin(super::settings::run(world, client)).await,
+        Load::Clouds => Box::pin(super::clouds::run(world, client)).await,
         Load::Backlog => Box::pin(backlog::run(world, client)).await,
         Load::Transactions => Box::pin(transactions::run(world, client)).await,
         Load::Amqp => Box::pin(amqp::run(world)).await,

@@ -61,8 +61,9 @@ impl Plan {
     pub(super) fn draw_faults(&mut self, preset: &Preset) {
         let rng = &Rng::new(self.seed, 7);
         // Wrong clocks hide deliveries that are a few seconds early.
-        let has_leases =
-            [Load::Queue, Load::Amqp, Load::ServiceBus].into_iter().any(|it| self.has(it));
+        let has_leases = [Load::Queue, Load::Amqp, Load::ServiceBus, Load::Settings]
+            .into_iter()
+            .any(|it| self.has(it));
         self.has_wrong_clocks = !has_leases
             || self.seed.is_multiple_of(3)
             || preset.faults == Some(vec![FaultKind::Clock]);

@@ -29,6 +29,12 @@ pub(crate) const SESSION_JOBS: &str = "session-jobs";
 /// The topic for its outputs.
 pub(crate) const SESSION_RESULTS: &str = "session-results";
 
+/// The topic and the queue of [`Load::Settings`].
+pub(crate) const TASKS: &str = "tasks";
+
+/// The topic for its dead letters.
+pub(crate) const DEAD_TASKS: &str = "dead-tasks";
+
 /// The topic on which progress is measured while a node is sick.
 pub(crate) const PROBES: &str = "probes";
 
@@ -100,6 +106,10 @@ impl Plan {
                 .with(ConfigKey::RetentionMs, QUEUE_RETENTION_MS)
                 .with(ConfigKey::RetentionHoldBytes, 0);
             topics.extend([jobs, TopicPlan::new(RESULTS, 1)]);
+        }
+        if self.has(Load::Settings) {
+            topics.push(self.draw_topic(rng, TASKS, rng.pick(&[1, 1, 2])).keeping_all());
+            topics.push(TopicPlan::new(DEAD_TASKS, 1));
         }
         if self.has(Load::Transactions) {
             let mut transfers = self.draw_topic(rng, TRANSFERS, TRANSFER_PARTITIONS).keeping_all();
