@@ -27,6 +27,7 @@ mod progress;
 mod reading;
 mod rng;
 mod second_life;
+mod security;
 mod sweep;
 mod wires;
 mod witness;

@@ -79,12 +79,10 @@ fn with_presets(command: clap::Command) -> clap::Command {
         .help("Inject only faults of these kinds, separated by commas, or `none`");
     let loads = Load::ALL.iter().map(|load| {
         let flag = Arg::new(load.name()).long(load.name()).action(ArgAction::SetTrue);
-        let others = Load::ALL.iter().filter(|other| *other != load).map(|other| other.name());
-        if load.is_scripted() {
-            flag.conflicts_with_all(others).conflicts_with("faults")
-        } else {
-            flag
-        }
+        let others =
+            Load::ALL.iter().filter(|other| !other.goes_with(*load)).map(|other| other.name());
+        let flag = flag.conflicts_with_all(others);
+        if load.is_scripted() { flag.conflicts_with("faults") } else { flag }
     });
     command
         .arg(faults)

@@ -14,6 +14,7 @@ mod phases;
 mod probes;
 mod producer;
 mod queue;
+mod rights;
 mod servicebus;
 mod settings;
 
@@ -31,6 +32,7 @@ pub(super) use self::kafka::committed::read_like_kafka;
 pub(super) use self::kafka::session::Session;
 use super::SimError;
 use super::load::Load;
+use super::security::{self, OPERATOR};
 use super::world::{EPOCH, World};
 use crate::workload::{Recorder, Writer};
 
@@ -83,7 +85,7 @@ pub(super) fn env(world: &World, client: u64) -> Env {
     let started = i64::try_from(world.now().as_millis()).unwrap_or(i64::MAX);
     let clock = TokioClock::new(EPOCH.saturating_add_millis(started));
     let seed = world.plan.seed.wrapping_mul(37).wrapping_add(client).rotate_left(9);
-    Env { net: Arc::new(world.wires.clone()), ..Env::sim(seed, &disk, Arc::new(clock)) }
+    Env { net: security::net(world, OPERATOR), ..Env::sim(seed, &disk, Arc::new(clock)) }
 }
 
 /// Connects as soon as a node is available. Returns `None` when the run is over.

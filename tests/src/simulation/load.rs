@@ -31,6 +31,8 @@ pub enum Load {
     Amqp,
     /// Service Bus clients use sessions and transactions.
     ServiceBus,
+    /// The nodes enforce permissions, and users try to write with and without them.
+    Rights,
     /// Settings change while many features are in use. Scenes aim faults at the changes.
     Mixed,
     /// An operator administers unequal nodes while each in turn is missing.
@@ -51,6 +53,7 @@ impl Load {
         Self::Transactions,
         Self::Amqp,
         Self::ServiceBus,
+        Self::Rights,
         Self::Mixed,
         Self::DifferentNodes,
     ];
@@ -70,6 +73,7 @@ impl Load {
             Self::Transactions => "transactions",
             Self::Amqp => "amqp",
             Self::ServiceBus => "servicebus",
+            Self::Rights => "rights",
             Self::Mixed => "mixed",
             Self::DifferentNodes => "different-nodes",
         }
@@ -79,6 +83,16 @@ impl Load {
     #[must_use]
     pub const fn is_scripted(self) -> bool {
         matches!(self, Self::Mixed | Self::DifferentNodes)
+    }
+
+    /// Whether both can take part in one run. The simulated clients of the clouds sign no requests.
+    #[must_use]
+    pub fn goes_with(self, other: Self) -> bool {
+        match (self, other) {
+            _ if self == other => true,
+            (Self::Clouds, Self::Rights) | (Self::Rights, Self::Clouds) => false,
+            _ => !self.is_scripted() && !other.is_scripted(),
+        }
     }
 
     /// Returns the load whose topics it uses.
@@ -95,8 +109,12 @@ impl Load {
         match self {
             Self::Records | Self::Bulk | Self::Group => FeatureLevel::BASE,
             Self::Kafka | Self::Queue | Self::Transactions => FeatureLevel::SIX,
-            Self::Settings | Self::Clouds => FeatureLevel::THIRTEEN,
-            Self::Backlog | Self::Amqp | Self::ServiceBus => FeatureLevel::THIRTEEN,
+            Self::Backlog
+            | Self::Settings
+            | Self::Clouds
+            | Self::Amqp
+            | Self::ServiceBus
+            | Self::Rights => FeatureLevel::THIRTEEN,
             Self::Mixed | Self::DifferentNodes => FeatureLevel::NEWEST,
         }
     }

@@ -20,6 +20,7 @@ use super::SimError;
 use super::fault::FaultKind;
 use super::load::Load;
 use super::plan::{NodePlan, Plan};
+use super::security;
 use super::wires::PeerPort;
 use super::world::{EPOCH, World};
 use crate::tiered::tier_options;
@@ -138,7 +139,7 @@ impl Node {
         let env = Env::sim(seed.wrapping_add(boot), &self.disk, clock);
         Env {
             tasks: Tasks::delayed(self.delays.clone()),
-            net: Arc::new(world.wires.clone()),
+            net: security::net(world, &self.name),
             ..env
         }
     }
@@ -166,7 +167,7 @@ impl Node {
                 disk_reserve_bytes: DISK_RESERVE_BYTES,
                 balance_bytes_per_second: 0,
                 files_max: 4_096,
-                security: duramen_broker::SecurityOptions::default(),
+                security: security::options(plan),
                 scale: plan.scale,
                 snapshot_entries: Some(plan.snapshot_entries),
                 memory: plan.memory,
@@ -200,6 +201,7 @@ pub(super) async fn run(world: Rc<World>, node: Rc<Node>) -> Result<(), SimError
 
 async fn serve(world: &World, node: &Node, env: &Env) -> Result<(), SimError> {
     let broker = Broker::open(env, node.options(world))?;
+    let _process = world.processes.add(&broker);
     let clients = Arc::from(env.net.listen("0.0.0.0:7650").await?);
     let listener = env.net.listen("0.0.0.0:7652").await?;
     let peers = Arc::new(PeerPort { listener, wire: world.wires.to(&node.name) });
@@ -216,7 +218,7 @@ async fn serve(world: &World, node: &Node, env: &Env) -> Result<(), SimError> {
         Ok::<(), std::io::Error>(())
     };
     let amqp = async {
-        if !world.plan.has(Load::Amqp) && !world.plan.has(Load::ServiceBus) {
+        if ![Load::Amqp, Load::ServiceBus, Load::Rights].into_iter().any(|it| world.plan.has(it)) {
             return std::future::pending().await;
         }
         let listener = Arc::from(env.net.listen("0.0.0.0:5672").await?);
@@ -278,7 +280,7 @@ async fn obey(world: &World, node: &Node, broker: &Broker) {
             return;
         }
         let Some(request) = node.hand_over.borrow_mut().take() else { continue };
-        let caller = broker.gate().anonymous([0; 4].into());
+        let Ok(caller) = security::operator(broker) else { continue };
         let (name, HandOver { topic, partition }) = (&node.name, request);
         match broker.admin().hand_over(&caller, Some((&topic, partition))).await {
             Ok(moved) if moved.iter().any(|(_, is_done)| *is_done) => {

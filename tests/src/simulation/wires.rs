@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
 /// The end of a node's address for other nodes.
-const PEER_PORT: &str = ":7652";
+pub(super) const PEER_PORT: &str = ":7652";
 
 /// The connections of a slow wire take turns after this many bytes.
 const TURN_BYTES: usize = 2_048;

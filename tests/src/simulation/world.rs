@@ -22,6 +22,7 @@ use super::load::Load;
 use super::plan::Plan;
 use super::progress::Progress;
 use super::second_life::Legacy;
+use super::security::Processes;
 use super::wires::Wires;
 use super::witness::Witness;
 use crate::tiered::Probe;
@@ -117,6 +118,7 @@ pub(super) struct World {
     pub(super) store: SimStore,
     pub(super) probe: Probe,
     pub(super) wires: Wires,
+    pub(super) processes: Processes,
     pub(super) progress: Progress,
     pub(super) legacy: RefCell<Legacy>,
     /// The topics whose deletion was acknowledged.
@@ -167,6 +169,7 @@ impl World {
             store: SimStore::new(plan.seed),
             probe: Probe::default(),
             wires: Wires::default(),
+            processes: Processes::default(),
             progress: Progress::default(),
             legacy: RefCell::default(),
             deleted: RefCell::default(),

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use duramen_client::{
-    Client, ClientError, ErrorCode, PartitionId, Queue, QueueChange, ReceiveOptions, SettleResult, Settled,
+    Client, ClientError, ErrorCode, PartitionId, Queue, QueueChange, ReceiveOptions, SettleResult,
+    Settled,
 };
 use tokio::time::sleep;
 

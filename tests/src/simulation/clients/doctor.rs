@@ -20,8 +20,8 @@ const ASK_AFTER: Duration = Duration::from_secs(18);
 const STALL: Duration = Duration::from_secs(15);
 
 /// Findings that a working cluster may have as well.
-const UNRELATED: [&str; 5] =
-    ["rack-majority", "clock", "file-limit", "disk-low", "open-transaction"];
+const UNRELATED: [&str; 6] =
+    ["rack-majority", "clock", "file-limit", "disk-low", "open-transaction", "dead-letters-held"];
 
 /// The faults that need a finding even if the other nodes do the work.
 const DISABLING: [FaultKind; 7] = [

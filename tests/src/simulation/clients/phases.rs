@@ -14,7 +14,7 @@ use super::super::world::{CONVERGE_WITHIN, KeyName, Phase, World};
 use super::super::{SimError, second_life};
 use super::admin::observe;
 use super::kafka::transactions;
-use super::{RETRY, amqp, backlog, connect, queue, servicebus, together, writer};
+use super::{RETRY, amqp, backlog, connect, queue, rights, servicebus, together, writer};
 use crate::workload::{Reader, Writer};
 
 /// How long the load continues after the faults if too few records have been acknowledged.
@@ -57,6 +57,7 @@ async fn run_load(world: &World, client: &Client, load: Load) {
         Load::Transactions => Box::pin(transactions::run(world, client)).await,
         Load::Amqp => Box::pin(amqp::run(world)).await,
         Load::ServiceBus => Box::pin(servicebus::run(world, client)).await,
+        Load::Rights => Box::pin(rights::run(world, client)).await,
         // Their clients start by themselves.
         Load::Records
         | Load::Kafka

@@ -23,7 +23,7 @@ fn seeds_draw_every_fault_setting_level_and_pair_of_loads() {
     assert!(plans.iter().any(|it| it.is_wide));
     for &one in Load::ALL {
         for &other in Load::ALL {
-            let may_meet = one == other || !(one.is_scripted() || other.is_scripted());
+            let may_meet = one.goes_with(other);
             assert_eq!(
                 plans.iter().any(|it| it.has(one) && it.has(other)),
                 may_meet,

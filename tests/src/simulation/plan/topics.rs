@@ -35,6 +35,9 @@ pub(crate) const TASKS: &str = "tasks";
 /// The topic for its dead letters.
 pub(crate) const DEAD_TASKS: &str = "dead-tasks";
 
+/// The topics of [`Load::Rights`].
+pub(crate) const GUARDED: [&str; 3] = ["guarded-0", "guarded-1", "guarded-2"];
+
 /// The topic on which progress is measured while a node is sick.
 pub(crate) const PROBES: &str = "probes";
 
@@ -128,6 +131,9 @@ impl Plan {
                 [SESSION_JOBS, SESSION_RESULTS]
                     .map(|name| self.draw_topic(rng, name, 1).keeping_all()),
             );
+        }
+        if self.has(Load::Rights) {
+            topics.extend(GUARDED.map(|name| self.draw_topic(rng, name, 1).keeping_all()));
         }
         if self.sickness.is_some() || topics.is_empty() {
             topics.push(TopicPlan::new(PROBES, 3));

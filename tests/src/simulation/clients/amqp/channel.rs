@@ -35,9 +35,10 @@ impl Channel {
         let stream = connecting.await.ok().and_then(Result::ok).ok_or(Ended::Lost)?;
         let mut this = Self { stream, unread: Vec::new() };
         this.stream.write_all(b"AMQP\0\0\x09\x01").await.map_err(|_| Ended::Lost)?;
+        let login = connection::StartOk { mechanism: "EXTERNAL".into(), ..Default::default() };
         let tuned = connection::TuneOk { heartbeat: PATIENCE_SECONDS, ..Default::default() };
         for method in [
-            Handshake::StartOk(Default::default()),
+            Handshake::StartOk(login),
             Handshake::TuneOk(tuned),
             Handshake::Open(Default::default()),
         ] {

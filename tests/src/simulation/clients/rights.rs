@@ -1,0 +1,106 @@
+//! Users with drawn permissions try drawn actions, allowed or not. No record may appear where its
+//! author may not write, and what is allowed must succeed in a healthy cluster.
+
+mod action;
+mod history;
+mod permissions;
+mod user;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use duramen_client::{Client, ConsumerOptions, ConsumerRecord, Start};
+use tokio::time::{sleep, timeout};
+
+use self::action::{Action, USERS};
+use self::history::History;
+use self::permissions::Permissions;
+use self::user::User;
+use super::{CALL_TIMEOUT, together};
+use crate::simulation::SimError;
+use crate::simulation::load::Load;
+use crate::simulation::plan::GUARDED;
+use crate::simulation::rng::Rng;
+use crate::simulation::world::World;
+
+/// The number of actions of each user before the faults, and again after them.
+const CALM_ACTIONS: usize = 12;
+
+pub(super) async fn run(world: &World, client: &Client) {
+    if let Err(error) = Box::pin(try_run(world, client)).await {
+        world.violated(format!("rights: {error}"));
+    }
+}
+
+async fn try_run(world: &World, client: &Client) -> Result<(), String> {
+    let rng = &Rng::new(world.plan.seed, 3_000);
+    let permissions = Permissions::draw(rng);
+    let security = client.security();
+    world
+        .insist("add the ACLs", async || security.add_acls(permissions.first_acls()).await)
+        .await?;
+    let history = History::new(&permissions);
+    let mut users = Vec::new();
+    for (number, name) in (3_000..).zip(USERS) {
+        let connect = async || User::connect(world, &history, name, number).await;
+        users.push(world.insist("connect a user", connect).await?);
+    }
+    act_calmly(world, &history, &mut users, rng).await?;
+    world.begin(Load::Rights).await;
+    let acting = together(users.iter_mut().map(|user| async move {
+        while !world.is_load_over() {
+            // The history has the outcome.
+            user.attempt(Action::draw(rng)).await.ok();
+            sleep(Duration::from_millis(rng.of(100..=1_200))).await;
+        }
+    }));
+    futures::join!(acting, permissions.change(world, &security, rng));
+    act_calmly(world, &history, &mut users, rng).await?;
+    let complete = async || -> Result<_, SimError> {
+        let records = read_all(client).await?;
+        history.check_stored(&records)?;
+        Ok(records)
+    };
+    for record in world.insist("find all acknowledged records", complete).await? {
+        world.group.count(history.check_authors(&record)?);
+    }
+    Ok(())
+}
+
+/// Lets the users take turns while the cluster is healthy and the permissions do not change.
+async fn act_calmly(
+    world: &World,
+    history: &History<'_>,
+    users: &mut [User<'_>],
+    rng: &Rng,
+) -> Result<(), String> {
+    for _ in 0..CALM_ACTIONS {
+        for user in &mut *users {
+            let action = Action::draw(rng);
+            if history.must_succeed(user.name, action, world.now()) {
+                let what = format!("let {} {action:?}", user.name);
+                world.insist(&what, async || user.attempt(action).await).await?;
+            } else {
+                user.attempt(action).await.ok();
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn read_all(client: &Client) -> Result<Vec<ConsumerRecord>, SimError> {
+    let mut records = Vec::new();
+    for topic in GUARDED {
+        let mut options = ConsumerOptions::default();
+        for (partition, offsets) in client.admin().list_offsets(topic, &BTreeMap::new()).await? {
+            options = options
+                .start_partition(partition, Start::Offset(offsets.log_start_offset))
+                .until(partition, offsets.high_watermark);
+        }
+        let mut consumer = client.consumer(topic, options).await?;
+        while let Some(record) = timeout(CALL_TIMEOUT, consumer.next()).await?.transpose()? {
+            records.push(record);
+        }
+    }
+    Ok(records)
+}
