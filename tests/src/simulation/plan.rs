@@ -126,13 +126,13 @@ impl Plan {
             .into_iter()
             .any(|it| self.has(it));
         if has_history && self.level >= FeatureLevel::THIRTEEN && !self.is_wide && rng.percent(60) {
-            self.tier_interval = Some(Duration::from_secs(rng.pick(&[2, 3, 6])));
+            self.tier_interval = Some(Duration::from_secs(rng.pick(&[3, 6])));
         }
         self.snapshot_entries = rng.of(8..=40);
         self.journal_bytes = rng.pick(&[32 << 10, 256 << 10, 1 << 20]);
         self.latency_ms = rng.of(1..=8);
         let is_fine = self.has(Load::Records) || self.has(Load::Queue);
-        self.tick_ms = if is_fine { rng.pick(&[1, 2, 2, 4]) } else { 5 };
+        self.tick_ms = if is_fine { rng.pick(&[1, 2, 4, 4]) } else { 5 };
     }
 
     pub(super) fn has(&self, load: Load) -> bool {

@@ -75,7 +75,7 @@ impl Plan {
             kinds.truncate(rng.pick(&[5, 10, usize::MAX]));
         }
         let is_long = if preset.loads.is_empty() {
-            sickness.is_none() && rng.percent(30)
+            sickness.is_none() && rng.percent(15)
         } else {
             has_leases || self.has(Load::Records)
         };
@@ -132,8 +132,10 @@ impl Plan {
             possible.extend([FaultKind::NarrowLink; 8]);
         }
         possible.retain(|kind| kinds.contains(kind));
+        let percent = if self.has(Load::Bulk) { 60 } else { 30 };
         // The nodes of earlier releases do not step aside.
-        let is_sick = self.level == FeatureLevel::NEWEST && !possible.is_empty() && rng.percent(50);
+        let is_sick =
+            self.level == FeatureLevel::NEWEST && !possible.is_empty() && rng.percent(percent);
         is_sick.then(|| rng.pick(&possible))
     }
 
