@@ -67,6 +67,12 @@ pub static VIRTUAL_NANOS: AtomicU64 = AtomicU64::new(0);
 /// Any failure of a simulated host or client.
 pub type SimError = Box<dyn std::error::Error>;
 
+/// Returns the plan of a seed as one line.
+#[must_use]
+pub fn describe(seed: u64, preset: &Preset) -> String {
+    format!("{:?}", Plan::draw(seed, preset))
+}
+
 /// Runs one seed. `keep_trace` keeps its events.
 #[must_use]
 pub fn run(seed: u64, preset: &Preset, keep_trace: bool) -> Outcome {

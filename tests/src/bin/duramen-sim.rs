@@ -43,6 +43,9 @@ enum Command {
 struct Run {
     /// The seed.
     seed: u64,
+    /// Only print what the seed draws.
+    #[arg(long)]
+    plan: bool,
     /// Print every event.
     #[arg(long)]
     trace: bool,
@@ -138,9 +141,12 @@ fn run(arguments: &Run, preset: &Preset) -> Result<ExitCode, String> {
     let limit = Rlimit { current: Some(CPU_MAX_S), maximum: Some(CPU_MAX_S + 5) };
     rustix::process::setrlimit(Resource::Cpu, limit).map_err(|error| error.to_string())?;
     let seed = arguments.seed;
-    let outcome = simulation::run(seed, preset, arguments.trace);
     let mut out = std::io::stdout().lock();
     let mut print = |line: &str| writeln!(out, "{line}").map_err(|error| error.to_string());
+    if arguments.plan {
+        return print(&simulation::describe(seed, preset)).map(|()| ExitCode::SUCCESS);
+    }
+    let outcome = simulation::run(seed, preset, arguments.trace);
     for line in &outcome.trace {
         print(line)?;
     }
