@@ -138,6 +138,7 @@ fn simulate(world: &Rc<World>, nodes: Vec<Rc<Node>>) -> Losses {
     let (losses, nodes) = injector.into_losses();
     settle(world, &mut sim, || dumps::different_payloads(world, &nodes));
     settle(world, &mut sim, || cost::remains(world, &nodes));
+    settle(world, &mut sim, || second_life::missing_catalog(world));
     if !world.is_violated() {
         cost::check_totals(world, &nodes);
         nodes.iter().for_each(|node| sim.crash(node.name.as_str()));

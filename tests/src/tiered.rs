@@ -17,7 +17,7 @@ const LOOK: Duration = Duration::from_millis(50);
 pub(crate) fn tier_options(store: &SimStore) -> TierOptions {
     TierOptions {
         store: Arc::new(store.clone()),
-        url: "sim".to_owned(),
+        url: "sim://tier".to_owned(),
         object_bytes: 16 << 10,
         interval: Duration::from_secs(1),
         grace: Duration::from_secs(1),

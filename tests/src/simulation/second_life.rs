@@ -63,6 +63,16 @@ pub(super) async fn take_stock(world: &World, client: &Client) -> Result<(), Str
     Ok(())
 }
 
+fn has_catalog(objects: &BTreeMap<String, Bytes>) -> bool {
+    objects.keys().any(|name| name.contains("/catalog/manifests/"))
+}
+
+/// Complains if a cluster with a tier has written no catalog.
+pub(super) fn missing_catalog(world: &World) -> Option<String> {
+    let is_missing = world.has_tier() && !has_catalog(&world.store.objects());
+    is_missing.then(|| "the tier has no catalog".to_owned())
+}
+
 /// Runs the second cluster on the stopped machines of the first.
 pub(super) fn run(
     world: &Rc<World>,
@@ -70,8 +80,13 @@ pub(super) fn run(
     nodes: &[Rc<Node>],
 ) -> Result<(), SimError> {
     let store = SimStore::new(world.plan.seed);
-    for (name, content) in &world.legacy.borrow().objects {
-        store.set_object(name, Some(content.clone()));
+    let mut objects = std::mem::take(&mut world.legacy.borrow_mut().objects);
+    if !has_catalog(&objects) {
+        // Faults have prevented the first one, so the cluster is lost only now.
+        objects = world.store.objects();
+    }
+    for (name, content) in objects {
+        store.set_object(&name, Some(content));
     }
     world.note("the cluster is lost");
     world.witness.take();
@@ -110,10 +125,6 @@ async fn inherit(
     let legacy = world.legacy.take();
     let archive =
         MemoryArchive::catalogs(&tier_options(&store), legacy.cluster.ok_or("no cluster")?);
-    if !legacy.objects.keys().any(|name| name.contains("/catalog/manifests/")) {
-        world.group.count("losses_without_catalog");
-        return Ok(());
-    }
     let number = archive.newest().await?;
     let client = &connect(world, 800).await.ok_or("no node has answered")?;
     while client.admin().describe_cluster().await.map_or(0, |it| it.nodes.len() as u64)
