@@ -134,7 +134,9 @@ impl Elections {
         if !self.waiting.is_empty() {
             Rare::ElectionWaits.reach();
             if is_planted(Planted::DropWaitingElections) {
-                self.waiting.clear();
+                for id in std::mem::take(&mut self.waiting).into_values() {
+                    self.known.entry(id).or_default().place = Some((Urgency::Shard, 0));
+                }
             }
         }
         taken

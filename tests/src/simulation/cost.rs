@@ -76,6 +76,7 @@ impl Costs {
             let leader = world.witness.borrow().leader(&group);
             let Some(node) = nodes.iter().find(|node| Some(node.id()) == leader) else { continue };
             let bytes = log_bytes(node, &group);
+            world.note(format_args!("the log of {group} has {bytes} of {bound} bytes"));
             if bytes <= bound {
                 self.excess_since.remove(&group);
             } else if world.now()

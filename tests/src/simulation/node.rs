@@ -181,9 +181,11 @@ impl Node {
                 assignor: &UniformSticky,
             },
             compaction_bytes_per_second: duramen_broker::limits::COMPACTION_BYTES_PER_SECOND,
-            tier: plan
-                .tier_interval
-                .map(|interval| TierOptions { interval, ..tier_options(&store) }),
+            tier: plan.tier_interval.map(|interval| TierOptions {
+                interval,
+                cache_bytes: plan.tier_cache_bytes,
+                ..tier_options(&store)
+            }),
         }
     }
 }

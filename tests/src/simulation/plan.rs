@@ -47,6 +47,7 @@ pub(super) struct Plan {
     pub(super) is_wide: bool,
     /// The interval of uploads and catalogs, if the nodes have a tier.
     pub(super) tier_interval: Option<Duration>,
+    pub(super) tier_cache_bytes: u64,
     /// Number of metadata entries between two snapshots.
     pub(super) snapshot_entries: u64,
     /// The size of each node's journal. A small one is often full.
@@ -133,6 +134,8 @@ impl Plan {
         self.latency_ms = rng.of(1..=8);
         let is_fine = self.has(Load::Records) || self.has(Load::Queue);
         self.tick_ms = if is_fine { rng.pick(&[1, 2, 4, 4]) } else { 5 };
+        let is_tight = self.has(Load::Mixed) || rng.percent(20);
+        self.tier_cache_bytes = if is_tight { 1 << 20 } else { self.memory.tier_cache_bytes() };
     }
 
     pub(super) fn has(&self, load: Load) -> bool {

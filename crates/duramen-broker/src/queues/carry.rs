@@ -99,7 +99,7 @@ impl LedQueues<'_> {
 
 /// Whether the disks have room for further copies of records that the tier has. Blocks.
 pub(super) fn has_room_for_copies(local: &ServingNode, topic: TopicId, group: &RaftGroup) -> bool {
-    if is_planted(Planted::CopyColdBacklog) {
+    if is_planted(Planted::CopyColdBacklog) || is_planted(Planted::CountCopiesAsRecords) {
         return true;
     }
     let scale = local.options.scale;

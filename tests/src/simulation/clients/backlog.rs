@@ -8,6 +8,7 @@ use duramen_client::{
     Client, ClientError, ErrorCode, PartitionId, Queue, QueueChange, ReceiveOptions, SettleResult,
     Settled,
 };
+use futures::future::try_join_all;
 use tokio::time::sleep;
 
 use super::{RETRY, together};
@@ -48,12 +49,17 @@ pub(super) async fn run(world: &World, client: &Client) {
     together(queues).await;
 }
 
-/// Starts a queue in a healthy cluster. Its worker comes late, so that the costs of waiting show.
+/// Starts some queues on a quiet topic of a healthy cluster. Their workers may come late, so that the
+/// costs of waiting show.
 pub(super) async fn run_at_rest(world: &World, client: &Client) -> Result<(), String> {
-    let mut worker =
-        Worker::create(world, client, "backlog", &Rng::new(world.plan.seed, 701)).await;
-    sleep(EXCESS_FOR * 3 / 2).await;
-    worker.finish().await?;
+    let rng = &Rng::new(world.plan.seed, 701);
+    let delay = rng.pick(&[Duration::ZERO, EXCESS_FOR * 3 / 2]);
+    let queues = (0..rng.of(2..=3)).map(|number| async move {
+        let mut worker = Worker::create(world, client, &format!("late-{number}"), rng).await;
+        sleep(delay).await;
+        worker.finish().await
+    });
+    try_join_all(queues).await?;
     world.entered.set(world.now());
     Ok(())
 }

@@ -32,10 +32,12 @@ pub(super) async fn run(world: Rc<World>) {
     wait_for_clients(&world).await;
     converge(&world, &client).await;
     world.enter(Phase::Reading);
-    if world.plan.has(Load::Backlog)
-        && let Err(error) = Box::pin(backlog::run_at_rest(&world, &client)).await
-    {
-        return world.violated(error);
+    if world.plan.has(Load::Backlog) {
+        // Each partition gets a record that is not uploaded yet.
+        serve_again(&world).await;
+        if let Err(error) = Box::pin(backlog::run_at_rest(&world, &client)).await {
+            return world.violated(error);
+        }
     }
     read_all(&world, &client).await;
     if let Err(error) = Box::pin(second_life::take_stock(&world, &client)).await {

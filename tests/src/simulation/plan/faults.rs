@@ -131,6 +131,8 @@ impl Plan {
             // Only this load fills a link.
             possible.extend([FaultKind::NarrowLink; 8]);
         }
+        // Only its own diagnosis moves clients away from such a node.
+        possible.extend([FaultKind::HungDisk, FaultKind::HungDisk, FaultKind::RefusePeers]);
         possible.retain(|kind| kinds.contains(kind));
         let percent = if self.has(Load::Bulk) { 60 } else { 30 };
         // The nodes of earlier releases do not step aside.
