@@ -28,7 +28,7 @@ pub enum Sickness {
     /// Its syncs take much longer than those of a majority of the nodes.
     #[error("its disk is slow")]
     DiskSlow,
-    /// It reaches a majority of the nodes, but they do not reach it.
+    /// It reaches a majority of the nodes, but they do not reach it, or only too slowly for its leases.
     #[error("it cannot be reached by the other nodes")]
     Unreachable,
     /// It does not hear the leader of the metadata group.

@@ -135,7 +135,11 @@ impl Monitor {
             delay_ms,
             // The followers of a leader that is stuck are not to blame.
             has_metadata: metadata.is_some_and(|it| it.is_led_within(limits::MAJORITY_SILENCE_MAX)),
-            unreachable: silent.into_iter().map(NodeId::get).collect(),
+            unreachable: silent
+                .into_iter()
+                .chain(too_distant(links, &answering, signs.nodes))
+                .map(NodeId::get)
+                .collect(),
             backlogs: self.past.backlogs.clone(),
             leaders: leaders as u64,
         }
@@ -148,6 +152,16 @@ impl Monitor {
             self.fail_stop.fail(hang_reason(oldest_sync));
         }
     }
+}
+
+/// Returns the nodes that answer too late to lead, if a majority is much closer together.
+fn too_distant(links: &Links, answering: &[NodeId], nodes: usize) -> Vec<NodeId> {
+    let near = answering.iter().filter(|it| links.round_trip(**it) < limits::ROUND_TRIP_SLOW / 2);
+    if near.count() < nodes / 2 {
+        return Vec::new();
+    }
+    let slow = limits::ROUND_TRIP_SLOW + links.patience();
+    answering.iter().copied().filter(|it| links.round_trip(*it) >= slow).collect()
 }
 
 /// Says why a node with a sync of this age stops.

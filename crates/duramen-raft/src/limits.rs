@@ -54,6 +54,9 @@ pub const BEAT_RECENT: Duration = Duration::from_millis(200);
 /// A node that has not answered this many beats gets no more, and counts as silent.
 pub const BEATS_UNANSWERED_MAX: usize = 6;
 
+/// With a longer round trip, a leader's read lease lapses between the answers to two beats.
+pub const ROUND_TRIP_SLOW: Duration = READ_LEASE.saturating_sub(HEARTBEAT_INTERVAL);
+
 /// Calls stop waiting for a node that has been silent for this long. Its groups have usually elected
 /// other leaders by then, while its connections fail only seconds later.
 pub const FROZEN_AFTER: Duration = Duration::from_secs(1);

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use duramen_proto::internal as pb;
 use duramen_types::{FeatureLevel, NodeId, ReplicaId};
@@ -48,7 +49,8 @@ impl Beats {
         let mut has_returned = false;
         self.peers.retain(|node, peer| {
             let was_silent = peer.is_silent();
-            let is_intact = peer.take_answers(groups).is_some();
+            let is_intact =
+                peer.take_answers(groups, |took| self.links.note_round_trip(*node, took)).is_some();
             if was_silent && !(is_intact && peer.is_silent()) {
                 self.links.set_silent(*node, false);
                 has_returned |= is_intact;
@@ -90,7 +92,7 @@ impl Peer {
     }
 
     /// Returns `None` if an answer is lost.
-    fn take_answers(&mut self, groups: &RaftGroups) -> Option<()> {
+    fn take_answers(&mut self, groups: &RaftGroups, on_answer: impl Fn(Duration)) -> Option<()> {
         while let Some(oldest) = self.waiting.front_mut() {
             let reply = match oldest.answer.try_recv() {
                 Err(TryRecvError::Empty) => break,
@@ -104,6 +106,7 @@ impl Peer {
                 }
             }
             self.session.answered(oldest.seq, oldest.sent);
+            on_answer(oldest.sent.elapsed());
             self.waiting.pop_front();
         }
         Some(())

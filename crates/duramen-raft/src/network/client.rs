@@ -190,6 +190,13 @@ impl GroupNetwork {
         link.ok_or_else(|| unreachable("the node's address is not known"))
     }
 
+    /// A late answer is dropped, and without answers an idle leader can propose nothing.
+    fn heartbeat_timeout(&self) -> std::time::Duration {
+        let node = self.members.read().unwrap_or_else(poisoned).get(&self.target.to).copied();
+        let round_trip = node.map(|node| self.links.round_trip(node)).unwrap_or_default();
+        limits::HEARTBEAT_INTERVAL.max(2 * round_trip) + self.links.patience() / 4
+    }
+
     /// Waits for the bulk link, so that nothing is read or retried for a node that is away. openraft
     /// does not cancel the wait when the leader steps down or stops.
     async fn wait_for_link(&self) -> Result<Arc<Link>, RPCError<TypeConfig>> {
@@ -322,10 +329,8 @@ impl RaftNetworkV2<TypeConfig> for GroupNetwork {
                     return Ok(futures::stream::empty().boxed());
                 };
                 // openraft sends no other heartbeat to this replica until this one ends.
-                let result = tokio::time::timeout(
-                    limits::HEARTBEAT_INTERVAL + self.links.patience() / 4,
-                    self.heartbeat(request),
-                );
+                let result =
+                    tokio::time::timeout(self.heartbeat_timeout(), self.heartbeat(request));
                 let result = result.await.map_err(|_| unreachable(LATE))??;
                 Ok(futures::stream::iter([Ok(result)]).boxed())
             };

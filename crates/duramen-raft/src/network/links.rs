@@ -44,6 +44,8 @@ struct Peer {
     metadata: Arc<Link>,
     /// When it was found to have stopped answering beats.
     silent_since: Option<Instant>,
+    /// The mean time of its recent answers to beats.
+    round_trip: Duration,
 }
 
 impl Links {
@@ -128,6 +130,7 @@ impl Links {
             bulk: link(pb::LinkClass::Bulk),
             metadata: link(pb::LinkClass::Bulk),
             silent_since: None,
+            round_trip: Duration::ZERO,
         };
         peers.insert(node, peer);
         self.divide_memory(&peers);
@@ -190,6 +193,18 @@ impl Links {
     pub(crate) fn silent_for(&self, node: NodeId) -> Duration {
         let since = self.lock().get(&node).and_then(|peer| peer.silent_since);
         since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
+    /// How long a node usually takes to answer.
+    pub(crate) fn round_trip(&self, node: NodeId) -> Duration {
+        self.lock().get(&node).map_or(Duration::ZERO, |peer| peer.round_trip)
+    }
+
+    /// Records the time of an answer. It counts only up to a limit, so that a pause is soon forgotten.
+    pub(crate) fn note_round_trip(&self, node: NodeId, took: Duration) {
+        if let Some(peer) = self.lock().get_mut(&node) {
+            peer.round_trip = (3 * peer.round_trip + took.min(2 * limits::ROUND_TRIP_SLOW)) / 4;
+        }
     }
 
     pub(crate) fn set_silent(&self, node: NodeId, is_silent: bool) {

@@ -220,6 +220,13 @@ impl Cluster {
         self.try_leader(id).unwrap()
     }
 
+    /// Sets the time of each packet between a node and some others.
+    pub(super) fn delay(&self, node: u64, others: &[u64], time: Duration) {
+        for other in others {
+            self.sim.set_link_latency(name(node), name(*other), time);
+        }
+    }
+
     /// Returns the running nodes that are not the leader.
     pub(super) fn followers(&mut self, id: GroupId) -> Vec<u64> {
         let leader = self.leader(id);

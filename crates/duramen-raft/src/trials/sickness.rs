@@ -109,3 +109,23 @@ fn leader_that_has_resigned_leads_again_if_no_other_one_can() {
     cluster.write(5);
     cluster.check(&[1, 2]);
 }
+
+#[test]
+fn idle_leader_accepts_writes_if_all_round_trips_are_longer_than_a_beat() {
+    let mut cluster = cluster(140);
+    cluster.delay(1, &[2, 3], Duration::from_millis(110));
+    cluster.delay(2, &[3], Duration::from_millis(110));
+    cluster.pass(Duration::from_secs(5));
+    cluster.write(1);
+    assert_eq!(cluster.leader(PARTITION), 1);
+}
+
+#[test]
+fn node_that_answers_too_late_for_its_leases_hands_over() {
+    let mut cluster = cluster(141);
+    cluster.delay(1, &[2, 3], Duration::from_millis(220));
+    cluster.leader_but(PARTITION, 1);
+    assert_eq!(sickness(&cluster, 1), Some(Sickness::Unreachable));
+    cluster.delay(2, &[3], Duration::from_millis(220));
+    cluster.until("it is no worse than the others", |cluster| sickness(cluster, 1).is_none());
+}
