@@ -136,6 +136,10 @@ impl Plan {
         self.tick_ms = if is_fine { rng.pick(&[1, 2, 4, 4]) } else { 5 };
         let is_tight = self.has(Load::Mixed) || rng.percent(20);
         self.tier_cache_bytes = if is_tight { 1 << 20 } else { self.memory.tier_cache_bytes() };
+        if self.tier_interval.is_some() && rng.percent(30) {
+            // As in real clusters, the last records of a quiet partition then wait for long.
+            self.tier_interval = Some(Duration::from_secs(20));
+        }
     }
 
     pub(super) fn has(&self, load: Load) -> bool {

@@ -124,13 +124,13 @@ impl<'a> Worker<'a> {
         Ok(())
     }
 
-    /// Works until all records of the topic were delivered.
+    /// Works until all records of the topic were delivered, and deletes the queue.
     async fn finish(&mut self) -> Result<(), String> {
         let deadline = self.world.now() + FINISH_WITHIN;
         loop {
             self.work().await;
             match self.first_missing().await {
-                Ok(None) => return Ok(()),
+                Ok(None) => break,
                 missing if self.world.now() > deadline => {
                     let state = self.queue.describe().await.map(|it| it.partitions);
                     return Err(format!(
@@ -140,6 +140,11 @@ impl<'a> Worker<'a> {
                 _ => {}
             }
         }
+        // Otherwise, it would hold later records back from retention.
+        if let Err(error) = self.queue.delete().await {
+            self.world.note(format_args!("could not delete a queue: {error}"));
+        }
+        Ok(())
     }
 
     async fn first_missing(&self) -> Result<Option<(PartitionId, u64)>, ClientError> {
