@@ -191,7 +191,7 @@ impl GroupNetwork {
     }
 
     /// A late answer is dropped, and without answers an idle leader can propose nothing.
-    fn heartbeat_timeout(&self) -> std::time::Duration {
+    fn heartbeat_timeout(&self) -> Duration {
         let node = self.members.read().unwrap_or_else(poisoned).get(&self.target.to).copied();
         let round_trip = node.map(|node| self.links.round_trip(node)).unwrap_or_default();
         limits::HEARTBEAT_INTERVAL.max(2 * round_trip) + self.links.patience() / 4
