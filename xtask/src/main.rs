@@ -31,8 +31,7 @@ usage: cargo xtask COMMAND
 
 Long test programs. All support --help and --json, and print their results at the end:
 
-  sim          whole clusters in one thread under a seed, with faults; --mixed lets features meet,
-               and --amqp and --servicebus use those protocols
+  sim          whole clusters in one thread; each seed draws their loads, settings and faults
   crashpoints  power cuts and failing calls at every point of everything durable
   corrupt      damage in every region of every kind of file
   chaos        clusters of real processes: kill, pause, cut, fill

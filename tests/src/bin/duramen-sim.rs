@@ -89,7 +89,7 @@ fn with_presets(command: clap::Command) -> clap::Command {
     });
     command
         .arg(faults)
-        .next_help_heading("Loads instead of drawn ones (see RELIABILITY.md)")
+        .next_help_heading("Loads instead of drawn ones (see docs/internals/simulation.md)")
         .args(loads)
 }
 

@@ -3,16 +3,11 @@
 use crate::compat;
 
 /// Each name with its variables and the arguments of `cargo xtask`. `#` stands for a new seed.
-const CAMPAIGNS: [(&str, &str); 31] = [
-    ("sim-log", "sim --seeds 300 --from #000"),
-    ("sim-kafka", "DURAMEN_SIM_KAFKA=1 sim --seeds 300 --from #000"),
-    ("sim-queue", "sim --queue --seeds 300 --from #000"),
-    ("sim-group", "sim --group --seeds 300 --from #000"),
-    ("sim-transactions", "sim --transactions --seeds 300 --from #000"),
+const CAMPAIGNS: [(&str, &str); 25] = [
+    ("sim-drawn", "sim --seeds 1000 --from #000"),
+    // Few seeds draw these.
     ("sim-different-nodes", "sim --different-nodes --seeds 300 --from #000"),
     ("sim-mixed", "sim --mixed --seeds 300 --from #000"),
-    ("sim-amqp", "sim --amqp --seeds 300 --from #000"),
-    ("sim-servicebus", "sim --servicebus --seeds 300 --from #000"),
     ("crashpoints", "crashpoints --traces 2 --from #"),
     ("corrupt", "corrupt --files 20000 --from #"),
     ("chaos", "chaos --rounds 180 --seed #"),
@@ -29,7 +24,7 @@ const CAMPAIGNS: [(&str, &str); 31] = [
     ("hostile-grpc", "hostile --minutes 10 --seed #"),
     ("hostile-kafka", "hostile --kafka --minutes 10 --seed #"),
     ("fuzz", "fuzz --seconds 30 --seed #"),
-    ("mutants", "mutants --starts 1 --seeds 100 --from #000"),
+    ("mutants", "mutants --starts 1 --seeds 300 --from #000"),
     ("properties", "PROPTEST_RNG_SEED=# PROPTEST_CASES=2000 test"),
     (
         "large-logins",
@@ -109,9 +104,9 @@ mod tests {
 
     #[test]
     fn names_select_commands_with_their_seeds() {
-        let proofs = select(&["sim-k".into()]).unwrap();
+        let proofs = select(&["prop".into()]).unwrap();
         let commands: Vec<_> = proofs.iter().map(|proof| proof.command(7)).collect();
-        assert_eq!(commands, ["DURAMEN_SIM_KAFKA=1 cargo xtask sim --seeds 300 --from 7000"]);
+        assert_eq!(commands, ["PROPTEST_RNG_SEED=7 PROPTEST_CASES=2000 cargo xtask test"]);
         assert!(select(&["sim".into(), "sin".into()]).is_err());
     }
 }
