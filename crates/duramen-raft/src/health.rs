@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 pub(crate) use self::copying::CopyHistory;
 pub use self::copying::Copying;
-use self::diagnosis::{Course, Signs};
+use self::diagnosis::{Course, Signs, too_distant};
 pub(crate) use self::syncs::{RunningSync, SyncWatch};
 use crate::condition::{NodeCondition, Sickness};
 use crate::fail_stop::FailStop;
@@ -45,6 +45,8 @@ pub(crate) struct Past {
     /// The recent ticks that were late, and by how much.
     delays: VecDeque<(Instant, Duration)>,
     had_metadata: bool,
+    /// The nodes that answer too late to lead.
+    distant: Vec<NodeId>,
     /// For how many checks a sync has been late, as a time.
     late_for: Duration,
     backlogs: Vec<pb::Backlog>,
@@ -118,6 +120,9 @@ impl Monitor {
         let delay_ms =
             self.past.delays.iter().map(|(_, delay)| coarse_ms(*delay)).max().unwrap_or(0);
         links.note_delay(delay_ms);
+        let round_trips: Vec<_> = answering.iter().map(|it| (*it, links.round_trip(*it))).collect();
+        self.past.distant =
+            too_distant(&round_trips, signs.nodes, links.patience(), &self.past.distant);
         self.past.course.observe(signs.symptom(), links.patience() / 2);
         self.stop_if_failed(signs.oldest_sync);
         // This visits each replica that is behind.
@@ -137,7 +142,7 @@ impl Monitor {
             has_metadata: metadata.is_some_and(|it| it.is_led_within(limits::MAJORITY_SILENCE_MAX)),
             unreachable: silent
                 .into_iter()
-                .chain(too_distant(links, &answering, signs.nodes))
+                .chain(self.past.distant.iter().copied())
                 .map(NodeId::get)
                 .collect(),
             backlogs: self.past.backlogs.clone(),
@@ -152,16 +157,6 @@ impl Monitor {
             self.fail_stop.fail(hang_reason(oldest_sync));
         }
     }
-}
-
-/// Returns the nodes that answer too late to lead, if a majority is much closer together.
-fn too_distant(links: &Links, answering: &[NodeId], nodes: usize) -> Vec<NodeId> {
-    let near = answering.iter().filter(|it| links.round_trip(**it) < limits::ROUND_TRIP_SLOW / 2);
-    if near.count() < nodes / 2 {
-        return Vec::new();
-    }
-    let slow = limits::ROUND_TRIP_SLOW + links.patience();
-    answering.iter().copied().filter(|it| links.round_trip(*it) >= slow).collect()
 }
 
 /// Says why a node with a sync of this age stops.

@@ -58,6 +58,28 @@ impl Signs {
     }
 }
 
+/// Returns the nodes that answer too late to lead, if a majority is much closer together. A lack of
+/// CPU time excuses no node that was too distant `before`.
+pub(super) fn too_distant(
+    round_trips: &[(NodeId, Duration)],
+    nodes: usize,
+    patience: Duration,
+    before: &[NodeId],
+) -> Vec<NodeId> {
+    let near = round_trips.iter().filter(|(_, time)| *time < limits::ROUND_TRIP_SLOW / 2);
+    if near.count() < nodes / 2 {
+        return Vec::new();
+    }
+    let mut distant = Vec::new();
+    for (node, time) in round_trips {
+        let excuse = if before.contains(node) { Duration::ZERO } else { patience };
+        if *time >= limits::ROUND_TRIP_SLOW + excuse {
+            distant.push(*node);
+        }
+    }
+    distant
+}
+
 /// Turns lasting symptoms into a sickness. Its times count checks, so a pause of the whole process
 /// does not advance them.
 #[derive(Default)]
@@ -152,6 +174,14 @@ mod tests {
             let signs = among_three(peers.into_iter().map(peer));
             assert_eq!(Signs { has_lost_metadata: true, ..signs }.symptom(), expected);
         }
+    }
+
+    #[test]
+    fn late_tick_does_not_heal_a_distant_node() {
+        let far = NodeId::new(3);
+        let times = [(NodeId::new(2), Duration::ZERO), (far, Duration::from_millis(440))];
+        assert_eq!(too_distant(&times, 3, Duration::from_secs(1), &[]), []);
+        assert_eq!(too_distant(&times, 3, Duration::from_secs(1), &[far]), [far]);
     }
 
     #[test]
