@@ -201,7 +201,8 @@ fn search(bug: Planted, size: &Size) -> std::io::Result<Search> {
         let mut found = None;
         for seed in first..first + size.seeds {
             let output = detect(Detector::of(bug), seed, Some(bug))?;
-            if !output.status.success() {
+            // A seed that also fails without the bug has found something else.
+            if !output.status.success() && detect(Detector::of(bug), seed, None)?.status.success() {
                 found = Some(seed - first + 1);
                 if search.symptom.is_empty() {
                     search.symptom = symptom(&output);

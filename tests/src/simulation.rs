@@ -138,7 +138,11 @@ fn simulate(world: &Rc<World>, nodes: Vec<Rc<Node>>) -> Losses {
     let (losses, nodes) = injector.into_losses();
     settle(world, &mut sim, || dumps::different_payloads(world, &nodes));
     settle(world, &mut sim, || cost::remains(world, &nodes));
+    settle(world, &mut sim, || cost::oversized_logs(world, &nodes).into_values().next());
     settle(world, &mut sim, || second_life::missing_catalog(world));
+    if let Some(reason) = nodes.iter().find_map(|node| node.failure.take()) {
+        world.violated(format!("a node has stopped at rest: {reason}"));
+    }
     if !world.is_violated() {
         cost::check_totals(world, &nodes);
         nodes.iter().for_each(|node| sim.crash(node.name.as_str()));
@@ -156,7 +160,9 @@ fn simulate(world: &Rc<World>, nodes: Vec<Rc<Node>>) -> Losses {
 
 /// Lets the nodes run until their background work has solved a problem.
 fn settle(world: &World, sim: &mut Sim<'_>, problem: impl Fn() -> Option<String>) {
-    let deadline = sim.elapsed() + world::CONVERGE_WITHIN;
+    // An object outlasts its topic by three intervals. Finding it and deleting it take further ones.
+    let intervals = 6 * world.plan.tier_interval.unwrap_or_default();
+    let deadline = sim.elapsed() + world::CONVERGE_WITHIN + intervals;
     while !world.is_violated()
         && let Some(problem) = problem()
     {

@@ -97,6 +97,7 @@ fn preset(matches: &ArgMatches) -> Result<Preset, String> {
     let (_, options) = matches.subcommand().ok_or("a command is required")?;
     let mut loads: BTreeSet<Load> =
         Load::ALL.iter().copied().filter(|it| options.get_flag(it.name())).collect();
+    // The earlier form of `--kafka`.
     if loads.is_empty() && std::env::var_os("DURAMEN_SIM_KAFKA").is_some() {
         loads.insert(Load::Kafka);
     }

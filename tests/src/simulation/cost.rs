@@ -54,11 +54,13 @@ pub(super) struct Costs {
 impl Costs {
     /// Must be called regularly.
     pub(super) fn check(&mut self, world: &World, nodes: &[Rc<Node>]) {
-        let Some(topic) = world.plan.topic(BULK) else { return };
+        if !world.plan.has(Load::Bulk) {
+            return;
+        }
         let sickness = world.plan.sickness.filter(|it| !it.is_epidemic);
         let sick = sickness.zip(world.sick_for());
         if sick.is_some() || world.phase.get() == Phase::Reading {
-            self.check_logs(world, nodes, topic);
+            self.check_logs(world, nodes);
         } else {
             self.excess_since.clear();
         }
@@ -69,23 +71,12 @@ impl Costs {
         }
     }
 
-    fn check_logs(&mut self, world: &World, nodes: &[Rc<Node>], topic: usize) {
-        let Some(bound) = log_bound(&world.plan, &world.plan.topics[topic]) else { return };
-        for key in world.keys.borrow().iter().filter(|key| key.topic == topic) {
-            let group = key.group();
-            let leader = world.witness.borrow().leader(&group);
-            let Some(node) = nodes.iter().find(|node| Some(node.id()) == leader) else { continue };
-            let bytes = log_bytes(node, &group);
-            world.note(format_args!("the log of {group} has {bytes} of {bound} bytes"));
-            if bytes <= bound {
-                self.excess_since.remove(&group);
-            } else if world.now()
-                > *self.excess_since.entry(group).or_insert(world.now()) + EXCESS_FOR
-            {
-                world.violated(format!(
-                    "cost: {} keeps {bytes} bytes of {BULK}-{}, and may keep {bound}",
-                    node.name, key.partition
-                ));
+    fn check_logs(&mut self, world: &World, nodes: &[Rc<Node>]) {
+        let oversized = oversized_logs(world, nodes);
+        self.excess_since.retain(|group, _| oversized.contains_key(group));
+        for (group, problem) in oversized {
+            if world.now() > *self.excess_since.entry(group).or_insert(world.now()) + EXCESS_FOR {
+                world.violated(problem);
             }
         }
     }
@@ -107,6 +98,27 @@ impl Costs {
             ));
         }
     }
+}
+
+/// Describes the partitions whose leaders keep more than the settings allow.
+pub(super) fn oversized_logs(world: &World, nodes: &[Rc<Node>]) -> BTreeMap<String, String> {
+    let mut problems = BTreeMap::new();
+    for key in world.keys.borrow().iter().filter(|key| Some(key.topic) == world.plan.topic(BULK)) {
+        let Some(bound) = log_bound(&world.plan, &world.plan.topics[key.topic]) else { break };
+        let leader = world.witness.borrow().leader(&key.group());
+        let Some(node) = nodes.iter().find(|node| Some(node.id()) == leader) else { continue };
+        let bytes = log_bytes(node, &key.group());
+        if bytes > bound {
+            problems.insert(
+                key.group(),
+                format!(
+                    "cost: {} keeps {bytes} bytes of {BULK}-{}, and may keep {bound}",
+                    node.name, key.partition
+                ),
+            );
+        }
+    }
+    problems
 }
 
 /// Returns the size to which the settings limit the log of a partition, if they do.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use super::fault::Tally;
+use super::fault::{FaultKind, Tally};
 use super::injector::Losses;
 use super::plan::Plan;
 
@@ -84,7 +84,8 @@ impl RunFigures {
         if self.acknowledged < plan.acknowledged_min {
             return Some(format!("only {} acknowledgements", self.acknowledged));
         }
-        let kinds = self.faults.kinds();
+        let kinds =
+            self.faults.kinds() - usize::from(self.faults.of(FaultKind::Upgrade).effective > 0);
         (kinds < plan.kinds_min).then(|| format!("only {kinds} kinds of fault"))
     }
 

@@ -19,6 +19,7 @@ use duramen_client::{Client, PartitionId, ProducerOptions, ProducerRecord};
 use duramen_copy::{MemoryArchive, RestoreOptions, SavedRange};
 use duramen_env::store::SimStore;
 use duramen_env::{CrashMode, Disk as _};
+use duramen_metadata::ConfigKey;
 use duramen_types::ClusterId;
 use tokio::time::sleep;
 use turmoil::Sim;
@@ -136,6 +137,9 @@ async fn inherit(
         .insist("restore", async || archive.restore(client, &RestoreOptions::default()).await)
         .await?;
     let saved = archive.ranges(number).await?;
+    if !saved.iter().any(|it| it.topic == world.plan.topics[0].name) {
+        return Err("the catalog lacks the oldest topic".into());
+    }
     let mut restored = Vec::new();
     // The first catalog can be older than a topic.
     for topic in topics(&world.plan).filter(|topic| saved.iter().any(|it| it.topic == topic.name)) {
@@ -157,6 +161,10 @@ async fn inherit(
     for (topic, before) in restored {
         for (before, after) in before.iter().zip(read(world, client, &topic.name).await?) {
             compare(topic, before, &after, before.offsets.end)?;
+            let may_expire = topic.number(ConfigKey::RetentionMs).is_some();
+            if after.values.is_empty() && !before.values.is_empty() && !may_expire {
+                return Err(format!("{} has lost all its records", topic.name).into());
+            }
         }
     }
     world.group.count("second_lives");

@@ -23,6 +23,9 @@ use crate::simulation::world::World;
 
 const EXCHANGE: &str = "amq.topic";
 
+/// The load continues after the faults until this many messages are confirmed.
+const CONFIRMED_MIN: usize = 30;
+
 /// Leases and claims of dead nodes end within this time.
 const DRAIN_WITHIN: Duration = Duration::from_secs(60);
 
@@ -48,7 +51,15 @@ pub(super) async fn run(world: &World) {
     };
     it.repeat(async |channel| declare_queues(channel).await).await;
     world.begin(Load::Amqp).await;
+    let enough = async {
+        world.unready.borrow_mut().insert(Load::Amqp);
+        while it.confirmed.borrow().len() < CONFIRMED_MIN {
+            sleep(RETRY).await;
+        }
+        world.unready.borrow_mut().remove(&Load::Amqp);
+    };
     futures::join!(
+        enough,
         it.repeat(async |channel| it.publish(channel).await),
         it.repeat(async |channel| it.work(channel, || world.is_load_over()).await),
         it.repeat(async |channel| it.subscribe(channel).await),

@@ -43,14 +43,24 @@ pub(super) async fn run(world: Rc<World>) {
     world.note(format_args!("doctor finds {findings:?}"));
     let stalled = world.progress.stalled_since(asked_at - STALL);
     let kind = sickness.episode.kind;
-    if world.sick_for().is_none() || (stalled.is_empty() && !DISABLING.contains(&kind)) {
+    if stalled.is_empty() && !DISABLING.contains(&kind) {
         return;
     }
     world.group.count("diagnoses");
-    // An error of the command also tells the operator that something is wrong.
-    if findings.is_ok_and(|it| it.is_empty()) {
+    let cause = match kind {
+        FaultKind::HungDisk | FaultKind::RefusePeers => Some("node-sick"),
+        FaultKind::WrongStore => Some("tier-store"),
+        _ => None,
+    };
+    let is_told = match &findings {
+        Ok(checks) if sickness.is_epidemic => !checks.is_empty() || world.sick_for().is_none(),
+        Ok(checks) => checks.iter().any(|check| cause.is_none_or(|cause| cause == check)),
+        // An error also tells the operator that something is wrong.
+        Err(_) => sickness.is_epidemic,
+    };
+    if !is_told {
         world.violated(format!(
-            "honesty: doctor finds nothing despite {}; stalled: {stalled:?}",
+            "honesty: doctor finds only {findings:?} despite {}; stalled: {stalled:?}",
             kind.name()
         ));
     }

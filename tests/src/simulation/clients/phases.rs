@@ -9,6 +9,7 @@ use duramen_client::{Client, NewTopic, ProducerOptions};
 use duramen_types::{FeatureLevel, NodeId};
 
 use super::super::load::Load;
+use super::super::plan::BULK;
 use super::super::witness::METADATA;
 use super::super::world::{CONVERGE_WITHIN, KeyName, Phase, World};
 use super::super::{SimError, second_life};
@@ -32,9 +33,11 @@ pub(super) async fn run(world: Rc<World>) {
     wait_for_clients(&world).await;
     converge(&world, &client).await;
     world.enter(Phase::Reading);
-    if world.plan.has(Load::Backlog) {
+    if world.plan.has(Load::Backlog)
+        && let Some(topic) = world.plan.topic(BULK)
+    {
         // Each partition gets a record that is not uploaded yet.
-        serve_again(&world).await;
+        probe(Rc::clone(&world), topic).await;
         if let Err(error) = Box::pin(backlog::run_at_rest(&world, &client)).await {
             return world.violated(error);
         }

@@ -22,14 +22,17 @@ pub(super) async fn run(world: &World, client: &Client) -> Outcome {
     let load = QueueLoad::create(client, load_of(&world.plan), &trace).await?;
     world.begin(Load::Queue).await;
     let faults = async {
+        // Only the end tells how many records were acknowledged, so deliveries count until then.
         let mut deliveries = 0;
         while !world.is_load_over() {
             tokio::time::sleep(RETRY).await;
             if load.deliveries() > deliveries {
+                world.acknowledged.update(|count| count + load.deliveries() - deliveries);
                 deliveries = load.deliveries();
                 world.advance("deliveries of a queue");
             }
         }
+        world.acknowledged.update(|count| count - deliveries);
         Ok(())
     };
     let summary = load.run(faults).await?;

@@ -129,7 +129,7 @@ impl Plan {
         let mut possible = SICKNESSES.to_vec();
         if self.has(Load::Bulk) {
             // Only this load fills a link.
-            possible.extend([FaultKind::NarrowLink; 8]);
+            possible.extend([FaultKind::NarrowLink; 13]);
         }
         // Only its own diagnosis moves clients away from such a node.
         possible.extend([FaultKind::HungDisk, FaultKind::HungDisk, FaultKind::RefusePeers]);

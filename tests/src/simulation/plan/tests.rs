@@ -1,3 +1,5 @@
+//! Tests what the seeds draw.
+
 use duramen_metadata::ConfigKey;
 
 use super::*;

@@ -29,6 +29,7 @@ pub(super) async fn change_topics(world: &World, client: &Client) {
             world.note(format_args!("deletion of {name}: {deleted:?}"));
             if deleted.is_ok() {
                 world.group.count("topics_deleted");
+                world.deleted.borrow_mut().extend(created);
             }
         }
     }

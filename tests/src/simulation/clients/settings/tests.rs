@@ -1,3 +1,5 @@
+//! Tests the checker of drawn settings.
+
 use std::time::Duration;
 
 use super::fates::{Audit, Fate};
