@@ -149,9 +149,9 @@ impl CliError {
                 ..
             } => format!("the partition has offsets from {first} to before {end}"),
             ClientError::OffsetOutOfRange { .. } => "--offset first".into(),
-ClientError::Timeout { last: Some(last), .. } if last.code().is_some() => {
-"`duramen doctor` checks the nodes, their partitions and the tier".into()
-}
+            ClientError::Timeout { last: Some(last), .. } if last.code().is_some() => {
+                "`duramen doctor` checks the nodes, their partitions and the tier".into()
+            }
             ClientError::Timeout { .. } | ClientError::Connection { .. } => {
                 "check that a node is running there; use `duramen dev` to start a local cluster, \
                  or --servers or DURAMEN_SERVERS for another one; `duramen doctor` checks a running one"

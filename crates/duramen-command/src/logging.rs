@@ -81,10 +81,10 @@ pub fn init(options: &LogOptions, default: &str) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Whether a directive is a single word that is neither a level nor one of the usual targets.
+/// Whether a directive is a single word that is neither a level nor one of our targets.
 fn is_unknown_word(directive: &str) -> bool {
     let word = directive.trim();
-    let is_target = ["duramen", "audit", "openraft"].iter().any(|it| word.starts_with(*it));
+    let is_target = ["duramen", "audit"].iter().any(|it| word.starts_with(*it));
     !is_target && !word.contains(['=', ':', '[', ']']) && word.parse::<LevelFilter>().is_err()
 }
 
