@@ -129,3 +129,17 @@ fn node_that_answers_too_late_for_its_leases_hands_over() {
     cluster.delay(2, &[3], Duration::from_millis(220));
     cluster.until("it is no worse than the others", |cluster| sickness(cluster, 1).is_none());
 }
+
+#[test]
+fn distant_node_keeps_a_partition_whose_majority_is_beside_it() {
+    let mut cluster = Cluster::new(142, 5);
+    cluster.form(PARTITION, &[1, 2, 3]);
+    cluster.write(1);
+    let term = cluster.group(1, PARTITION).status().term;
+    for node in [1, 2] {
+        cluster.delay(node, &[3, 4, 5], Duration::from_millis(220));
+    }
+    cluster.until("it is sick", |cluster| sickness(cluster, 1).is_some());
+    cluster.pass(Duration::from_secs(5));
+    assert_eq!(cluster.group(1, PARTITION).serving_term(), Some(term));
+}
