@@ -115,6 +115,8 @@ struct Watched {
     node: Rc<Node>,
     kind: FaultKind,
     was_leader: bool,
+    /// Whether all later syncs hang.
+    then_hangs: bool,
     faults_hit: u64,
     boots: u64,
     hit_at: Option<Duration>,
@@ -255,12 +257,21 @@ impl Injector {
             let node = &watched.node;
             if watched.hit_at.is_none() && node.disk.faults_hit() > watched.faults_hit {
                 watched.hit_at = Some(now);
+                if watched.then_hangs {
+                    world.note(format_args!("the disk of {} hangs after its failure", node.name));
+                    node.delays.set_hanging(true);
+                }
                 world.tally.borrow_mut().count(watched.kind, watched.was_leader);
                 world.note(format_args!("{} affects {}", watched.kind.name(), node.name));
             }
             let stopped = node.boots() > watched.boots || !node.is_up();
             match watched.hit_at {
-                Some(_) if stopped => false,
+                Some(_) if stopped => {
+                    if watched.then_hangs {
+                        node.delays.set_hanging(false);
+                    }
+                    false
+                }
                 Some(at) if now > at + STOP_AFTER => {
                     world.violated(format!("{} still runs after a failed sync", node.name));
                     false

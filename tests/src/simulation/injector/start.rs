@@ -181,6 +181,7 @@ impl Injector {
         self.watched.push(Watched {
             kind: FaultKind::SyncError,
             was_leader,
+            then_hangs: self.rng.percent(40),
             faults_hit: node.disk.faults_hit(),
             boots: node.boots(),
             hit_at: None,
