@@ -143,6 +143,8 @@ impl Case<'_> {
         let attempts = self.history.settings.least("max.deliveries", &self.life);
         match cause {
             "rejected" => self.attempts(Verdict::Reject).next().is_some(),
+            // A lowered limit also ends the messages whose leases have expired that often.
+            "failed" if attempts < self.history.settings.most("max.deliveries", &self.life) => true,
             "failed" => self.attempts(Verdict::Retry).any(|attempt| attempt >= attempts),
             // No worker sees the deliveries of a lost response.
             "lease-expired" => attempts < u32::MAX,
