@@ -3,35 +3,45 @@
 
 use std::process::Command;
 
+use duramen_env::rare::Rare;
+
 /// Runs a seed in a separate process and returns its output.
 fn simulate(seed: u64, arguments: &[&str]) -> String {
-    simulate_with(seed, arguments, &[])
-}
-
-fn simulate_with(seed: u64, arguments: &[&str], variables: &[(&str, &str)]) -> String {
     let seed = seed.to_string();
     let output = Command::new(env!("CARGO_BIN_EXE_duramen-sim"))
         .args(["run", &seed])
         .args(arguments)
-        .envs(variables.iter().copied())
         .output();
     let output = output.expect("the simulator can be started");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).expect("a trace is text")
 }
 
+/// Runs a seed, and checks that it reaches some rare branches. Returns its events.
+fn reach(seed: u64, arguments: &[&str], branches: &[Rare]) -> serde_json::Value {
+    let outcome: serde_json::Value =
+        simulate(seed, &[arguments, &["--json"]].concat()).parse().unwrap();
+    for branch in branches {
+        assert!(
+            outcome["figures"]["branches"][format!("{branch:?}")].as_u64() > Some(0),
+            "{branch:?}: {outcome}"
+        );
+    }
+    outcome["figures"]["group"].clone()
+}
+
 #[test]
 #[ignore = "long"]
 fn same_seed_gives_same_trace_in_two_processes() {
-    let first = simulate(11, &["--trace"]);
+    let first = simulate(5, &["--records", "--rights", "--trace"]);
     assert!(first.lines().count() > 2_000, "the trace contains the events");
-    assert_eq!(first, simulate(11, &["--trace"]));
+    assert_eq!(first, simulate(5, &["--records", "--rights", "--trace"]));
 }
 
 /// This is long, but it tests our first promise, so `cargo test` runs it.
 #[test]
 fn acknowledged_records_survive_power_failures_of_leaders() {
-    let trace = simulate(7, &["--trace", "--faults", "power-leader,power-all"]);
+    let trace = simulate(5, &["--records", "--trace", "--faults", "power-leader,power-all"]);
     assert!(trace.lines().any(|line| line.contains("power-leader of")));
     assert!(trace.lines().any(|line| line.contains("power-all of")));
 }
@@ -39,14 +49,9 @@ fn acknowledged_records_survive_power_failures_of_leaders() {
 #[test]
 #[ignore = "long"]
 fn kafka_consumers_read_and_commit_during_power_failures_of_leaders() {
-    let has_committed = |seed: u64| {
-        let arguments = ["--trace", "--faults", "power-leader"];
-        let trace = simulate_with(seed, &arguments, &[("DURAMEN_SIM_KAFKA", "1")]);
-        let mut later = trace.lines().skip_while(|line| !line.contains("power-leader of"));
-        later.any(|line| line.contains("Kafka member") && line.ends_with("Accepted"))
-    };
-    // With some seeds, a node runs an earlier version, and Kafka clients cannot find the nodes.
-    assert!((7..12).any(has_committed));
+    let trace = simulate(5, &["--kafka", "--trace", "--faults", "power-leader"]);
+    let mut later = trace.lines().skip_while(|line| !line.contains("power-leader of"));
+    assert!(later.any(|line| line.contains("Kafka member") && line.ends_with("Accepted")));
 }
 
 /// Runs a queue, and checks that messages were carried forward and that outputs were sent.
@@ -97,7 +102,7 @@ fn group_keeps_its_rules_while_members_topics_and_offsets_change() {
 #[test]
 #[ignore = "long"]
 fn transactions_are_atomic_and_compaction_keeps_the_last_values() {
-    for seed in [1, 2] {
+    for seed in [4, 6] {
         let outcome: serde_json::Value =
             simulate(seed, &["--transactions", "--json"]).parse().unwrap();
         for event in ["committed", "aborted", "reads_during_compaction"] {
@@ -125,11 +130,11 @@ fn amqp_clients_lose_nothing_under_faults() {
     assert!(trace.contains("ended: Lost"), "no fault has reached a client");
 }
 
-/// With this seed, a sync fails while an earlier one hangs.
 #[test]
 #[ignore = "long"]
 fn node_stops_after_a_failed_sync_without_waiting_for_its_disk() {
-    assert!(simulate(177, &["--amqp", "--trace"]).contains("slow-disk of"));
+    let trace = simulate(2, &["--group", "--trace", "--faults", "sync-error"]);
+    assert!(trace.contains("hangs after its failure"));
 }
 
 #[test]
@@ -137,4 +142,25 @@ fn node_stops_after_a_failed_sync_without_waiting_for_its_disk() {
 fn servicebus_sessions_have_one_owner_and_lose_nothing_under_faults() {
     let traces = [1, 2].map(|seed| simulate(seed, &["--servicebus", "--trace"]));
     assert!(traces.concat().contains("ended: Lost"), "no fault has reached a client");
+}
+
+#[test]
+#[ignore = "long"]
+fn cluster_works_beside_a_hung_disk_and_after_its_restore() {
+    let branches =
+        [Rare::NodeStepsAside, Rare::NodeIsCrowded, Rare::PoolClosesFile, Rare::WindowIsFull];
+    let events = reach(1, &["--bulk", "--faults", "hung-disk"], &branches);
+    assert_eq!([&events["diagnoses"], &events["second_lives"]], [1, 1]);
+}
+
+#[test]
+#[ignore = "long"]
+fn earlier_release_is_upgraded_under_load_and_faults() {
+    reach(4, &["--bulk"], &[Rare::LevelIsRaised]);
+}
+
+#[test]
+#[ignore = "long"]
+fn queues_of_the_clouds_and_drawn_settings_keep_their_rules() {
+    reach(1, &["--clouds", "--settings"], &[Rare::ElectionWaits]);
 }
