@@ -60,6 +60,8 @@ pub(super) async fn run_at_rest(world: &World, client: &Client) -> Result<(), St
         worker.finish().await
     });
     try_join_all(queues).await?;
+    // Retention must see their entries before the records are read for the last time.
+    sleep(4 * duramen_broker::limits::RETENTION_INTERVAL).await;
     world.entered.set(world.now());
     Ok(())
 }
