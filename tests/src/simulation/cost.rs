@@ -130,6 +130,10 @@ fn log_bound(plan: &Plan, topic: &TopicPlan) -> Option<u64> {
     } else {
         ConfigKey::RetentionBytes
     })?;
+    if is_uploaded {
+        // Records stay until they fill an object.
+        bytes += plan.object_bytes;
+    }
     if plan.has(Load::Backlog) {
         // Otherwise, queues keep their open messages on the disks.
         if !is_uploaded || plan.level < FeatureLevel::FOURTEEN {

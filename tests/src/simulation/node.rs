@@ -184,6 +184,7 @@ impl Node {
             tier: plan.tier_interval.map(|interval| TierOptions {
                 interval,
                 cache_bytes: plan.tier_cache_bytes,
+                object_bytes: plan.object_bytes,
                 ..tier_options(&store)
             }),
         }

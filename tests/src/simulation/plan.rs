@@ -48,6 +48,7 @@ pub(super) struct Plan {
     /// The interval of uploads and catalogs, if the nodes have a tier.
     pub(super) tier_interval: Option<Duration>,
     pub(super) tier_cache_bytes: u64,
+    pub(super) object_bytes: u64,
     /// Number of metadata entries between two snapshots.
     pub(super) snapshot_entries: u64,
     /// The size of each node's journal. A small one is often full.
@@ -136,9 +137,11 @@ impl Plan {
         self.tick_ms = if is_fine { rng.pick(&[1, 2, 4, 4]) } else { 5 };
         let is_tight = self.has(Load::Mixed) || rng.percent(20);
         self.tier_cache_bytes = if is_tight { 1 << 20 } else { self.memory.tier_cache_bytes() };
+        self.object_bytes = 16 << 10;
         if self.tier_interval.is_some() && rng.percent(30) {
             // As in real clusters, the last records of a quiet partition then wait for long.
             self.tier_interval = Some(Duration::from_secs(20));
+            self.object_bytes = 2 << 20;
         }
     }
 
