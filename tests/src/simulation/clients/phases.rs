@@ -1,7 +1,7 @@
 //! Controls a run: creates the topics, and after the faults checks that all partitions work again,
 //! that the replicas converge, and that a new consumer can read all records.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -262,13 +262,27 @@ async fn read_all(world: &World, client: &Client) {
 
 async fn read(world: &World, client: &Client, topic: usize, name: &str) -> bool {
     let reader = Reader::new(&world.recorder, world.first_key(topic));
-    if let Err(error) = reader.read_all(client, name, Duration::from_secs(10)).await {
-        world.note(format_args!("the final read failed: {error}"));
-        return false;
+    let batches = match reader.read_all(client, name, Duration::from_secs(10)).await {
+        Ok(batches) => batches,
+        Err(error) => {
+            world.note(format_args!("the final read failed: {error}"));
+            return false;
+        }
+    };
+    let mut seen = BTreeSet::new();
+    for batch in &batches {
+        seen.extend(batch.views().map(|view| (batch.partition(), view.offset.get())));
     }
     match client.admin().list_offsets(name, &BTreeMap::new()).await {
         Ok(offsets) => {
             observe(world, topic, &offsets);
+            // The history shows a gap only if a later record was read.
+            for (partition, kept) in &offsets {
+                let mut all = kept.log_start_offset.get()..kept.high_watermark.get();
+                if let Some(offset) = all.find(|it| !seen.contains(&(*partition, *it))) {
+                    world.violated(format!("the final read lacks {name}-{partition}/{offset}"));
+                }
+            }
             true
         }
         Err(_) => false,
