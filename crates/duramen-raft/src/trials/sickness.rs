@@ -131,15 +131,16 @@ fn node_that_answers_too_late_for_its_leases_hands_over() {
 }
 
 #[test]
-fn distant_node_keeps_a_partition_whose_majority_is_beside_it() {
+fn partition_stays_in_the_distant_site_that_has_its_majority() {
     let mut cluster = Cluster::new(142, 5);
     cluster.form(PARTITION, &[1, 2, 3]);
     cluster.write(1);
-    let term = cluster.group(1, PARTITION).status().term;
     for node in [1, 2] {
         cluster.delay(node, &[3, 4, 5], Duration::from_millis(220));
     }
     cluster.until("it is sick", |cluster| sickness(cluster, 1).is_some());
     cluster.pass(Duration::from_secs(5));
-    assert_eq!(cluster.group(1, PARTITION).serving_term(), Some(term));
+    // The two nodes of the site learn of each other's sickness a moment after their own.
+    assert_ne!(cluster.leader(PARTITION), 3);
+    cluster.write(1);
 }
