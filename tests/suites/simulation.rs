@@ -20,7 +20,7 @@ fn simulate(seed: u64, arguments: &[&str]) -> String {
 /// Runs a seed, and checks that it reaches some rare branches. Returns its events.
 fn reach(seed: u64, arguments: &[&str], branches: &[Rare]) -> serde_json::Value {
     let outcome: serde_json::Value =
-        simulate(seed, &[arguments, &["--json"]].concat()).parse().unwrap();
+        simulate(seed, &[arguments, &["--json"]].concat()).parse().expect("the outcome is JSON");
     for branch in branches {
         assert!(
             outcome["figures"]["branches"][format!("{branch:?}")].as_u64() > Some(0),
