@@ -8,6 +8,7 @@ mod deadlines;
 mod error;
 mod failures;
 pub(crate) mod requests;
+mod trail;
 mod verify;
 
 use std::ops::Range;
@@ -26,6 +27,7 @@ pub(crate) use self::deadlines::WithDeadlines;
 pub use self::error::TierError;
 use self::failures::FailedRead;
 use self::requests::Part;
+use self::trail::Trail;
 pub use self::verify::{VerifiedTier, verify_tier};
 use crate::limits;
 use crate::options::TierOptions;
@@ -101,6 +103,17 @@ impl Cold {
         from: Offset,
         test: Predicate<'_, Item>,
     ) -> Result<Option<Item>, TierError> {
+        self.descend(list, from, test, &mut Trail::default()).await
+    }
+
+    /// Like [`Self::find_object`], and notes the pages above the object.
+    async fn descend(
+        &self,
+        list: &List,
+        from: Offset,
+        test: Predicate<'_, Item>,
+        trail: &mut Trail,
+    ) -> Result<Option<Item>, TierError> {
         let (mut from, mut page) = (from.max(list.offsets().start), None::<Arc<[Item]>>);
         loop {
             let items: &[Item] = page.as_deref().unwrap_or(&list.items);
@@ -109,7 +122,7 @@ impl Cold {
             match found {
                 Some(item) if !item.is_page() => return Ok(found),
                 Some(item) => {
-                    let (Part::Page(items), _) = self.cache()?.get(&item, None).await? else {
+                    let Part::Page(items) = self.cache()?.index(&item, trail).await? else {
                         return Err(TierError::damaged(&item));
                     };
                     page = Some(items);
@@ -120,24 +133,34 @@ impl Cold {
         }
     }
 
-    async fn object_at(&self, list: &List, offset: Offset) -> Result<Item, TierError> {
-        let found = self.find_object(list, offset, &|_| true).await?;
+    async fn object_at(
+        &self,
+        list: &List,
+        offset: Offset,
+        trail: &mut Trail,
+    ) -> Result<Item, TierError> {
+        let found = self.descend(list, offset, &|_| true, trail).await?;
         found.filter(|it| it.span.start <= offset).ok_or(TierError::NotListed(offset))
     }
 
-    async fn footer(&self, object: &Item) -> Result<Arc<Footer>, TierError> {
-        match self.cache()?.get(object, None).await? {
-            (Part::Footer(footer), _) => Ok(footer),
+    async fn footer(&self, object: &Item, trail: &mut Trail) -> Result<Arc<Footer>, TierError> {
+        match self.cache()?.index(object, trail).await? {
+            Part::Footer(footer) => Ok(footer),
             _ => Err(TierError::damaged(object)),
         }
     }
 
     /// Also returns whether this is the first use of a block that was loaded ahead.
-    async fn block(&self, object: &Item, offset: Offset) -> Result<(Loaded, bool), TierError> {
-        let footer = self.footer(object).await?;
+    async fn block(
+        &self,
+        object: &Item,
+        footer: Arc<Footer>,
+        offset: Offset,
+        trail: &Trail,
+    ) -> Result<(Loaded, bool), TierError> {
         let at = footer.blocks.partition_point(|it| it.span.end <= offset);
         let block = *footer.blocks.get(at).ok_or(TierError::NotListed(offset))?;
-        match self.cache()?.get(object, Some(block)).await? {
+        match self.cache()?.get(object, Some(block), trail).await? {
             (Part::Block(entries), was_ahead) => {
                 Ok((Loaded { span: block.span, entries, footer }, was_ahead))
             }
@@ -152,8 +175,10 @@ impl Cold {
         offset: Offset,
         until: Offset,
     ) -> Result<Loaded, TierError> {
-        let object = self.object_at(list, offset).await?;
-        let (loaded, is_sequential) = self.block(&object, offset).await?;
+        let trail = &mut Trail::default();
+        let object = self.object_at(list, offset, trail).await?;
+        let footer = self.footer(&object, trail).await?;
+        let (loaded, is_sequential) = self.block(&object, footer, offset, trail).await?;
         let rest = loaded.span.end..until;
         if is_sequential {
             self.load_ahead(
@@ -182,7 +207,9 @@ impl Cold {
             if offsets.is_empty() {
                 return;
             }
-            let Some(Ok(object)) = self.object_at(list, offsets.start).now_or_never() else {
+            let Some(Ok(object)) =
+                self.object_at(list, offsets.start, &mut Trail::default()).now_or_never()
+            else {
                 return;
             };
             // The footer after the last block is loaded too, so that requests do not pause there.
@@ -220,14 +247,15 @@ impl Cold {
         let passes = |span: &Span| span.start < until && test(span);
         let item_passes = |item: &Item| passes(&item.span);
         while from < until {
-            let Some(object) = self.find_object(list, from, &item_passes).await? else { break };
-            let footer = self.footer(&object).await?;
+            let trail = &mut Trail::default();
+            let Some(object) = self.descend(list, from, &item_passes, trail).await? else { break };
+            let footer = self.footer(&object, trail).await?;
             let block = footer.blocks.iter().find(|it| it.span.end > from && passes(&it.span));
-            let Some(block) = block else {
+            let Some(block) = block.copied() else {
                 from = object.span.end;
                 continue;
             };
-            let (loaded, _) = self.block(&object, block.span.start).await?;
+            let (loaded, _) = self.block(&object, footer, block.span.start, trail).await?;
             if let Some(entry) = loaded.starting_at(from).iter().find(|it| passes(&it.span)) {
                 return Ok(Some(entry.clone()));
             }
@@ -246,16 +274,17 @@ impl Cold {
         if let Some(term) = list.span_at(offset).and_then(known) {
             return Ok(term);
         }
-        let object = self.object_at(list, offset).await?;
+        let trail = &mut Trail::default();
+        let object = self.object_at(list, offset, trail).await?;
         if let Some(term) = known(object.span) {
             return Ok(term);
         }
-        let footer = self.footer(&object).await?;
+        let footer = self.footer(&object, trail).await?;
         let block = footer.blocks.iter().find(|it| it.span.end > offset);
         if let Some(term) = block.and_then(|it| known(it.span)) {
             return Ok(term);
         }
-        let (loaded, _) = self.block(&object, offset).await?;
+        let (loaded, _) = self.block(&object, footer, offset, trail).await?;
         loaded
             .starting_at(offset)
             .first()

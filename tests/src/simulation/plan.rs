@@ -135,7 +135,7 @@ impl Plan {
         self.latency_ms = rng.of(1..=8);
         let is_fine = self.has(Load::Records) || self.has(Load::Queue);
         self.tick_ms = if is_fine { rng.pick(&[1, 2, 4, 4]) } else { 5 };
-        let is_tight = self.has(Load::Mixed) || rng.percent(20);
+        let is_tight = self.has(Load::Mixed) || rng.percent(50);
         self.tier_cache_bytes = if is_tight { 1 << 20 } else { self.memory.tier_cache_bytes() };
         self.object_bytes = 16 << 10;
         if self.tier_interval.is_some() && rng.percent(30) {

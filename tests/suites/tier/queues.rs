@@ -1,9 +1,13 @@
 //! What queues keep in the tier, and what they write to the disks.
 
+use std::cell::Cell;
+
 use duramen_client::{Message, Queue, QueueChange, ReceiveOptions, Settled};
 use duramen_tests::tiered::objects;
+use futures::future::select_all;
+use tokio::time::timeout;
 
-use super::harness::{Scene, TOPIC, pass, play, until, value};
+use super::harness::{Scene, TOPIC, pass, play, play_with, until, value};
 
 async fn create(scene: &Scene, name: &str, settings: &[(&str, &str)]) -> Queue {
     let change = QueueChange::default().topic(TOPIC).set("start", "earliest");
@@ -100,4 +104,38 @@ fn leased_message_outlasts_the_tier() {
         until(|| objects(&scene.store).is_empty()).await;
         finish(&queue, 0..1).await;
     });
+}
+
+#[test]
+fn queue_reads_more_cold_partitions_than_the_cache_has_room_for() {
+    play_with(
+        1,
+        |_| (),
+        async |scene| {
+            scene.create(40, &[]).await.unwrap();
+            scene.write_to(0..40, 0..8).await;
+            while scene.views().await.iter().any(|it| it.replicas[&1].local_start_offset.get() < 8)
+            {
+                pass(1).await;
+            }
+            scene.delay(30);
+            let gets = scene.store.counts().gets;
+            let queue = create(scene, "jobs", &[("max.priority", "5")]).await;
+            let left = Cell::new(40 * 8);
+            let work = async |_| {
+                while left.get() > 0 {
+                    let options = ReceiveOptions::default().max_messages(100);
+                    let messages = queue.receive(options).await.unwrap();
+                    left.set(left.get() - messages.len());
+                    queue.settle(messages.iter().map(Message::done).collect()).await.unwrap();
+                }
+            };
+            let workers = select_all((0..40).map(|it| Box::pin(work(it))));
+            let is_done = timeout(std::time::Duration::from_secs(5), workers).await.is_ok();
+            assert!(is_done, "{left:?} messages are left");
+            // Each object has a footer and one block.
+            let requests = scene.store.counts().gets - gets;
+            assert!(requests <= 3 * objects(&scene.store).len() as u64, "{requests}");
+        },
+    );
 }

@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep};
 use super::TierError;
 use super::failures::Failures;
 use super::requests::{Part, range_of, read, read_blocks};
+use super::trail::Trail;
 use crate::limits;
 
 /// Each part counts at least this much, which keeps the table short.
@@ -49,8 +50,7 @@ struct Slot {
     bytes: u64,
     stage: Stage,
     is_ahead: bool,
-    /// Whether the part is a page or a footer.
-    is_index: bool,
+    trail: Trail,
     /// When a reader last asked for the part. Those ahead of a slow reader outlast those behind it.
     wanted_at: Instant,
 }
@@ -71,6 +71,15 @@ struct Load {
 }
 
 impl Slot {
+    /// The trail counts only after the load, which has not reserved room for it.
+    const fn held_bytes(&self) -> u64 {
+        match self.stage {
+            Stage::Waiting => 0,
+            Stage::Loading => self.bytes,
+            Stage::Unread(_) | Stage::Read(_) => self.bytes + self.trail.bytes(),
+        }
+    }
+
     /// The time of the last use, if the part may be evicted.
     fn idle_since(&self, now: Instant) -> Option<Instant> {
         match self.stage {
@@ -93,14 +102,42 @@ impl Cache {
         })
     }
 
+    /// Returns a page or a footer, and adds it to the trail.
+    pub(super) async fn index(
+        self: &Arc<Self>,
+        item: &Item,
+        trail: &mut Trail,
+    ) -> Result<Part, TierError> {
+        let key = key_of(item, None);
+        let index = match self.evicted_index(&key) {
+            Some(index) => index,
+            None => self.get(item, None, trail).await?.0,
+        };
+        trail.push(key, index.clone(), item.index_bytes);
+        Ok(index)
+    }
+
+    /// Returns a page or a footer that only the trail of another part still has.
+    fn evicted_index(&self, key: &Key) -> Option<Part> {
+        let slots = lock(&self.slots);
+        if slots.get(key).is_some_and(|it| matches!(it.stage, Stage::Unread(_) | Stage::Read(_))) {
+            return None;
+        }
+        slots.values().find_map(|it| it.trail.get(key)).cloned()
+    }
+
     /// Returns a part, and whether this is its first use after it was loaded ahead.
     pub(super) async fn get(
         self: &Arc<Self>,
         item: &Item,
         block: Option<Block>,
+        trail: &Trail,
     ) -> Result<(Part, bool), TierError> {
         let key = key_of(item, block);
         let mut outcome = self.start(item, &[block], false).ok_or(TierError::Loading)?;
+        if let Some(slot) = lock(&self.slots).get_mut(&key) {
+            slot.trail = trail.clone();
+        }
         let part = loop {
             let known = outcome.borrow_and_update().clone();
             match known {
@@ -125,6 +162,9 @@ impl Cache {
 
     /// Starts to load a footer if there is much room. Returns it if it is already there.
     pub(super) fn load_footer_ahead(self: &Arc<Self>, item: &Item) -> Option<Part> {
+        if let Some(footer) = self.evicted_index(&key_of(item, None)) {
+            return Some(footer);
+        }
         self.start(item, &[None], true)?.borrow().clone()?.ok()
     }
 
@@ -163,7 +203,7 @@ impl Cache {
                     bytes,
                     stage: Stage::Waiting,
                     is_ahead,
-                    is_index: part.is_none(),
+                    trail: Trail::default(),
                     wanted_at: Instant::now(),
                 },
             );
@@ -237,8 +277,7 @@ impl Cache {
 
     fn reserve(&self, key: Key, bytes: u64) -> bool {
         let mut slots = lock(&self.slots);
-        // A block that is larger than the cache must not evict the footer that leads to it.
-        let room = self.bytes_max.saturating_sub(bytes).max(8 * PART_BYTES_MIN);
+        let room = self.bytes_max.saturating_sub(bytes);
         let has_room = shrink(&mut slots, room, Instant::now());
         if let Some(slot) = slots.get_mut(&key).filter(|_| has_room) {
             slot.stage = Stage::Loading;
@@ -264,21 +303,14 @@ fn bytes_of(item: &Item, block: Option<Block>) -> u64 {
 
 /// Evicts the parts that were not used for the longest time. Returns whether the rest fits.
 fn shrink<K: Copy + Ord>(slots: &mut BTreeMap<K, Slot>, bytes_max: u64, now: Instant) -> bool {
-    let mut bytes: u64 =
-        slots.values().filter(|it| it.stage != Stage::Waiting).map(|it| it.bytes).sum();
+    let mut bytes: u64 = slots.values().map(Slot::held_bytes).sum();
     while bytes > bytes_max {
-        // A reader needs its footer again to find the block that it has waited for.
-        let indexes = slots.values().filter(|it| it.is_index && it.stage != Stage::Waiting);
-        let spares_indexes = indexes.map(|it| it.bytes).sum::<u64>() <= bytes_max / 4;
-        let idle = slots.iter().filter_map(|(key, it)| {
-            let at = it.idle_since(now)?;
-            let is_spared =
-                spares_indexes && it.is_index && now < at + limits::TIER_REQUEST_TIMEOUT;
-            (!is_spared).then_some((at.max(it.wanted_at), *key))
-        });
+        let idle = slots
+            .iter()
+            .filter_map(|(key, it)| Some((it.idle_since(now)?.max(it.wanted_at), *key)));
         let oldest = idle.min();
         let Some(slot) = oldest.and_then(|(_, key)| slots.remove(&key)) else { return false };
-        bytes -= slot.bytes;
+        bytes -= slot.held_bytes();
     }
     true
 }
@@ -293,19 +325,9 @@ mod tests {
             bytes: 1,
             stage,
             is_ahead: false,
-            is_index: false,
+            trail: Trail::default(),
             wanted_at: Instant::now(),
         }
-    }
-
-    #[test]
-    fn footer_stays_while_blocks_fill_the_cache() {
-        let now = Instant::now();
-        let footer = Slot { is_index: true, ..slot(Stage::Read(now)) };
-        let block = Slot { bytes: 4, ..slot(Stage::Loading) };
-        let mut slots = BTreeMap::from([(0_u8, footer), (1, block)]);
-        assert!(!shrink(&mut slots, 4, now));
-        assert!(shrink(&mut slots, 4, now + limits::TIER_REQUEST_TIMEOUT));
     }
 
     #[test]
