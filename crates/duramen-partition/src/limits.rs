@@ -6,6 +6,9 @@ use std::time::Duration;
 /// negligible for retention.
 pub const CLOCK_TOLERANCE: Duration = Duration::from_secs(5);
 
+/// How long a node that has just started waits for further clocks, if those that it knows differ.
+pub const CLOCK_DISPUTE_WAIT: Duration = Duration::from_secs(10);
+
 /// If the last append time is further ahead than this, the next entry uses the current time. A
 /// smaller error only delays retention.
 pub const APPEND_TIME_AHEAD_MAX: Duration = Duration::from_secs(60 * 60);

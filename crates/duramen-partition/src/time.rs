@@ -30,6 +30,10 @@ struct Known {
     latest_origin: Option<Timestamp>,
     /// Whether a majority agrees, and this node's clock is part of it.
     is_confirmed: bool,
+    /// When the clocks were first seen to differ, on the monotonic clock.
+    disputed_at: Option<Duration>,
+    /// How many other nodes the last comparison could ask.
+    asked: Option<usize>,
 }
 
 /// How this node's clock compares with those of the other nodes.
@@ -107,6 +111,24 @@ impl ClusterTime {
         self.known().origin.is_some()
     }
 
+    /// Whether this node should not start to lead yet, because it may soon know the time. Either it
+    /// has not asked all `reachable` nodes, or their clocks differ and another node may be starting.
+    #[must_use]
+    pub fn awaits_more_clocks(&self, reachable: usize) -> bool {
+        let known = self.known();
+        if known.origin.is_some() {
+            return false;
+        }
+        let is_recent = |at| self.clock.monotonic() < at + limits::CLOCK_DISPUTE_WAIT;
+        known.asked.is_some_and(|asked| asked < reachable)
+            || known.disputed_at.is_some_and(is_recent)
+    }
+
+    /// Records how many other nodes were reachable when the last comparison began.
+    pub fn note_asked(&self, reachable: usize) {
+        self.known.lock().unwrap_or_else(poisoned).asked = Some(reachable);
+    }
+
     /// Returns the append time of the entry after one with the time `last`.
     ///
     /// Append times normally do not decrease. If `may_decrease` is set, a time far in the future is
@@ -157,6 +179,9 @@ impl ClusterTime {
         if state != ClockState::Unknown {
             known.origin = Some(median);
         }
+        if agreeing < clocks.len() && known.disputed_at.is_none() {
+            known.disputed_at = Some(self.clock.monotonic());
+        }
         known.latest_origin = known.latest_origin.max(sorted.last().copied());
         known.is_confirmed = state == ClockState::Right;
         Clocks { state, ahead_ms }
@@ -202,6 +227,17 @@ mod tests {
         let clocks = compare(&node(0).1, &[0, 40 * DAY], 3);
         let right = [1, 2, 3, 4].map(|node| clocks.is_right(NodeId::new(node)));
         assert_eq!(right, [true, true, false, false]);
+    }
+
+    #[test]
+    fn node_that_has_just_appeared_is_asked_before_leading() {
+        let (_, time) = node(0);
+        time.note_asked(0);
+        assert!(time.awaits_more_clocks(1));
+        time.note_asked(1);
+        assert!(!time.awaits_more_clocks(1), "an old node does not tell its clock");
+        compare(&time, &[0], 3);
+        assert!(!time.awaits_more_clocks(2));
     }
 
     #[test]

@@ -76,6 +76,12 @@ impl RaftGroup {
         if self.condition.borrow().sickness().is_some() {
             due += 2 * limits::ELECTION_TIMEOUT_MAX;
         }
+        // A wrong append time would stay in the log, and delay messages or let duplicates pass.
+        if self.id() != GroupId::Metadata
+            && self.replica.time.awaits_more_clocks(self.links.levels().len())
+        {
+            due = due.max(Instant::now() + limits::SUCCESSOR_DELAY);
+        }
         Some(Candidacy { due, is_reserve: place > 0, is_retry: retry.is_some() })
     }
 

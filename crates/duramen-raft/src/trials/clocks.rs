@@ -81,3 +81,29 @@ fn nodes_tell_each_other_their_clocks() {
     let clocks = cluster.call(1, |host| async move { host.compare_clocks(3).await });
     assert_eq!((clocks.state, clocks.ahead_ms.len()), (ClockState::Unknown, 1));
 }
+
+#[test]
+fn restarted_nodes_with_different_clocks_wait_for_a_third_one() {
+    for is_settled in [true, false] {
+        let mut cluster = Cluster::of_three(94);
+        cluster.write(1);
+        (1..=3).for_each(|node| cluster.crash(node, None));
+        for node in [1, 2] {
+            cluster.start(node);
+            cluster.call(node, move |host| async move {
+                let other =
+                    (NodeId::new(8), host.time().own_origin().saturating_add_millis(DAY_MS));
+                host.time().compare(NodeId::new(node), [other].into(), 3)
+            });
+        }
+        cluster.pass(Duration::from_secs(5));
+        assert_eq!(cluster.try_leader(PARTITION), None);
+        if is_settled {
+            for node in [1, 2] {
+                cluster.call(node, |host| async move { host.compare_clocks(3).await });
+            }
+        }
+        cluster.pass(Duration::from_secs(if is_settled { 3 } else { 8 }));
+        assert!(cluster.try_leader(PARTITION).is_some());
+    }
+}
