@@ -190,8 +190,18 @@ impl RaftGroup {
         if is_stale() && needs_round() && self.has_majority(|it| self.links.answers(it)) {
             let renewed = async {
                 let mut metrics = self.raft.metrics();
+                let asked = Instant::now();
+                // The answer of a distant majority is already stale when it arrives.
+                let is_answered = || {
+                    self.answered_ago()
+                        .is_some_and(|ago| ago <= asked.elapsed() && ago < limits::WRITE_LEASE)
+                };
                 let triggered = self.raft.trigger().heartbeat().await;
-                while triggered.is_ok() && is_stale() && metrics.changed().await.is_ok() {}
+                while triggered.is_ok()
+                    && is_stale()
+                    && !is_answered()
+                    && metrics.changed().await.is_ok()
+                {}
             };
             // Without a response, openraft rejects the proposal.
             drop(tokio::time::timeout(limits::ELECTION_TIMEOUT_MAX, Box::pin(renewed)).await);

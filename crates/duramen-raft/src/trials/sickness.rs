@@ -112,12 +112,14 @@ fn leader_that_has_resigned_leads_again_if_no_other_one_can() {
 
 #[test]
 fn idle_leader_accepts_writes_if_all_round_trips_are_longer_than_a_beat() {
-    let mut cluster = cluster(140);
-    cluster.delay(1, &[2, 3], Duration::from_millis(110));
-    cluster.delay(2, &[3], Duration::from_millis(110));
-    cluster.pass(Duration::from_secs(5));
-    cluster.write(1);
-    assert_eq!(cluster.leader(PARTITION), 1);
+    for one_way in [110, 200].map(Duration::from_millis) {
+        let mut cluster = cluster(140);
+        cluster.delay(1, &[2, 3], one_way);
+        cluster.delay(2, &[3], one_way);
+        cluster.pass(Duration::from_secs(5));
+        cluster.write(1);
+        assert_eq!(cluster.leader(PARTITION), 1);
+    }
 }
 
 #[test]
