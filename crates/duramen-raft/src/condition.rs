@@ -28,12 +28,15 @@ pub enum Sickness {
     /// Its syncs take much longer than those of a majority of the nodes.
     #[error("its disk is slow")]
     DiskSlow,
-    /// It reaches a majority of the nodes, but they do not reach it, or only too slowly for its leases.
+    /// It reaches a majority of the nodes, but they do not reach it.
     #[error("it cannot be reached by the other nodes")]
     Unreachable,
     /// It does not hear the leader of the metadata group.
     #[error("it gets no metadata")]
     NoMetadata,
+    /// Its round trips to a majority of the nodes are too long for its leases.
+    #[error("its network is slow")]
+    Distant,
 }
 
 impl Sickness {
@@ -44,6 +47,7 @@ impl Sickness {
             pb::Sickness::DiskSlow => Some(Self::DiskSlow),
             pb::Sickness::Unreachable => Some(Self::Unreachable),
             pb::Sickness::NoMetadata => Some(Self::NoMetadata),
+            pb::Sickness::Distant => Some(Self::Distant),
         }
     }
 
@@ -53,12 +57,13 @@ impl Sickness {
             Self::DiskSlow => pb::Sickness::DiskSlow,
             Self::Unreachable => pb::Sickness::Unreachable,
             Self::NoMetadata => pb::Sickness::NoMetadata,
+            Self::Distant => pb::Sickness::Distant,
         }
     }
 
     /// Whether the node's copy of the metadata stands still.
     #[must_use]
     pub const fn stops_metadata(self) -> bool {
-        !matches!(self, Self::DiskSlow)
+        !matches!(self, Self::DiskSlow | Self::Distant)
     }
 }

@@ -140,11 +140,8 @@ impl Monitor {
             delay_ms,
             // The followers of a leader that is stuck are not to blame.
             has_metadata: metadata.is_some_and(|it| it.is_led_within(limits::MAJORITY_SILENCE_MAX)),
-            unreachable: silent
-                .into_iter()
-                .chain(self.past.distant.iter().copied())
-                .map(NodeId::get)
-                .collect(),
+            unreachable: silent.into_iter().map(NodeId::get).collect(),
+            distant: self.past.distant.iter().copied().map(NodeId::get).collect(),
             backlogs: self.past.backlogs.clone(),
             leaders: leaders as u64,
         }

@@ -1067,6 +1067,9 @@ pub struct NodeHealth {
     /// The number of partitions that it leads.
     #[prost(uint64, tag = "8")]
     pub leaders: u64,
+    /// The nodes that answer too late to keep a lease.
+    #[prost(uint64, repeated, tag = "9")]
+    pub distant: ::prost::alloc::vec::Vec<u64>,
 }
 /// An estimate of what a node has yet to copy from the reporting one.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1454,6 +1457,7 @@ pub enum Sickness {
     DiskSlow = 2,
     Unreachable = 3,
     NoMetadata = 4,
+    Distant = 5,
 }
 impl Sickness {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1467,6 +1471,7 @@ impl Sickness {
             Self::DiskSlow => "SICKNESS_DISK_SLOW",
             Self::Unreachable => "SICKNESS_UNREACHABLE",
             Self::NoMetadata => "SICKNESS_NO_METADATA",
+            Self::Distant => "SICKNESS_DISTANT",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1477,6 +1482,7 @@ impl Sickness {
             "SICKNESS_DISK_SLOW" => Some(Self::DiskSlow),
             "SICKNESS_UNREACHABLE" => Some(Self::Unreachable),
             "SICKNESS_NO_METADATA" => Some(Self::NoMetadata),
+            "SICKNESS_DISTANT" => Some(Self::Distant),
             _ => None,
         }
     }

@@ -62,8 +62,10 @@ impl RaftGroup {
             return self.successor(|_| true);
         }
         let is_near = |node| self.links.round_trip(node) < limits::ROUND_TRIP_SLOW;
-        // A node that is far from this group's majority could not keep its leases.
-        let needs_near = sickness == Sickness::Unreachable && self.has_majority(is_near);
+        if sickness == Sickness::Distant && self.has_majority(is_near) {
+            // This group's majority is in the same distant site.
+            return None;
+        }
         let mut responding = Vec::new();
         let mut able = Vec::new();
         for (id, lag) in self.replication()? {
@@ -74,7 +76,6 @@ impl RaftGroup {
             responding.push(node);
             if lag.entries <= limits::TRANSFER_LAG_ENTRIES_MAX
                 && self.is_better_off(node)
-                && (is_near(node) || !needs_near)
                 && self.links.has_room(node)
             {
                 able.push(node);

@@ -39,13 +39,17 @@ impl Signs {
         if is_planted(Planted::IgnoreIsolation) {
             return None;
         }
-        if self.is_majority(|peer| peer.unreachable.contains(&self.own.get())) {
+        let own = self.own.get();
+        if self.is_majority(|peer| peer.unreachable.contains(&own)) {
             return Some(Sickness::Unreachable);
         }
         // If it reaches a majority and none of them has the metadata, no other node would do better.
         let is_cut_off = self.peers.len() < self.nodes / 2;
         if self.has_lost_metadata && (is_cut_off || self.peers.iter().any(|it| it.has_metadata)) {
             return Some(Sickness::NoMetadata);
+        }
+        if self.is_majority(|peer| peer.distant.contains(&own) || peer.unreachable.contains(&own)) {
+            return Some(Sickness::Distant);
         }
         let usual = self.usual_sync.unwrap_or_default();
         let is_slow = usual >= limits::SYNC_SLOW
@@ -112,7 +116,9 @@ impl Course {
         let needed = match symptom {
             Sickness::DiskHangs => limits::SICK_AFTER,
             Sickness::DiskSlow => limits::SLOW_AFTER,
-            Sickness::Unreachable | Sickness::NoMetadata => limits::SICK_AFTER + patience,
+            Sickness::Unreachable | Sickness::NoMetadata | Sickness::Distant => {
+                limits::SICK_AFTER + patience
+            }
         };
         if self.with_symptoms >= needed && self.sickness.replace(symptom).is_none() {
             let is_relapse = self.healthy_for.take().is_some_and(|it| it < limits::RELAPSE_WITHIN);

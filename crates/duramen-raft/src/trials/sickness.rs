@@ -127,7 +127,8 @@ fn node_that_answers_too_late_for_its_leases_hands_over() {
     let mut cluster = cluster(141);
     cluster.delay(1, &[2, 3], Duration::from_millis(220));
     cluster.leader_but(PARTITION, 1);
-    assert_eq!(sickness(&cluster, 1), Some(Sickness::Unreachable));
+    assert_eq!(sickness(&cluster, 1), Some(Sickness::Distant));
+    assert!(!Sickness::Distant.stops_metadata());
     cluster.delay(2, &[3], Duration::from_millis(220));
     cluster.until("it is no worse than the others", |cluster| sickness(cluster, 1).is_none());
 }
@@ -142,7 +143,6 @@ fn partition_stays_in_the_distant_site_that_has_its_majority() {
     }
     cluster.until("it is sick", |cluster| sickness(cluster, 1).is_some());
     cluster.pass(Duration::from_secs(5));
-    // The two nodes of the site learn of each other's sickness a moment after their own.
-    assert_ne!(cluster.leader(PARTITION), 3);
+    assert_eq!(cluster.leader(PARTITION), 1);
     cluster.write(1);
 }
