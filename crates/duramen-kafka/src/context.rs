@@ -1,6 +1,7 @@
 //! The context of a connection's calls.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use duramen_auth::{Mode, Operation, Resource};
 use duramen_broker::{Broker, BrokerError, CallFaults, SelfMetered};
@@ -33,6 +34,8 @@ pub(crate) struct Context {
     pub(crate) share: Arc<ShareState>,
     pub(crate) election_wait: Arc<ElectionWait>,
     pub(crate) fetch_session: Arc<SessionSlot>,
+    /// Whether the client has named itself as librdkafka or one of its wrappers.
+    pub(crate) is_librdkafka: Arc<AtomicBool>,
     /// Identifies the connection on this node.
     pub(crate) connection: u64,
     /// The client's network address.
@@ -128,6 +131,7 @@ impl Context {
             options: KafkaOptions::default(),
             share: Arc::default(),
             election_wait: Arc::default(),
+            is_librdkafka: Arc::default(),
             fetch_session: Arc::new(SessionSlot::new(Arc::new(tokio::sync::Semaphore::new(0)), 0)),
             connection: 0,
             side: Side::Internal,

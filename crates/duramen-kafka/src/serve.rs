@@ -43,6 +43,7 @@ pub fn serve<'a>(
                 options: options.clone(),
                 share: Arc::clone(&share),
                 election_wait: Arc::default(),
+                is_librdkafka: Arc::default(),
                 fetch_session: Arc::new(SessionSlot::new(Arc::clone(&session_room), number)),
                 connection: number,
                 side,

@@ -1,5 +1,7 @@
 //! `ApiVersions`: the supported APIs and versions.
 
+use std::sync::atomic::Ordering;
+
 use duramen_env::Rope;
 
 use crate::api::Api;
@@ -23,8 +25,12 @@ fn supported(error_code: i16) -> ApiVersionsResponse {
 pub(super) async fn api_versions(
     context: &Context,
     _: &RequestHeader,
-    _: ApiVersionsRequest,
+    request: ApiVersionsRequest,
 ) -> ApiVersionsResponse {
+    let software = &request.client_software_name;
+    if software.contains("rdkafka") || software.starts_with("confluent-kafka") {
+        context.is_librdkafka.store(true, Ordering::Relaxed);
+    }
     let mut answer = supported(code::NONE);
     // With this feature, producers get a new epoch for each transaction (KIP-890).
     let name = || "transaction.version".to_owned();

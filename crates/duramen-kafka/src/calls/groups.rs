@@ -2,6 +2,7 @@
 //! groups.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use duramen_auth::{Operation, Resource};
@@ -157,7 +158,7 @@ async fn fetch_offsets(
             Ok(found) => (found, code::NONE),
             Err(error) => (BTreeMap::new(), group_code(&error)),
         };
-    let topics = match asked {
+    let mut topics = match asked {
         Some(asked) => distinct(asked, |it| it.name.clone())
             .into_iter()
             .map(|OffsetFetchRequestTopic { name, partition_indexes }| {
@@ -180,7 +181,22 @@ async fn fetch_offsets(
             .collect(),
         None => all_offsets(context, &found),
     };
+    if error_code == code::NOT_COORDINATOR && context.is_librdkafka.load(Ordering::Relaxed) {
+        make_librdkafka_retry(&mut topics);
+    }
     OffsetFetchResponseGroup { group_id, topics, error_code }
+}
+
+/// After `NOT_COORDINATOR`, librdkafka finds the new coordinator, but asks it only if an offset was
+/// unstable. Otherwise it never reads the partitions. Sarama needs the true code in each partition.
+fn make_librdkafka_retry(topics: &mut [OffsetFetchResponseTopic]) {
+    /// Means "ask for the committed offset". After -1, librdkafka would apply `auto.offset.reset`
+    /// if its assignment has changed during the request.
+    const OFFSET_STORED: i64 = -1000;
+    for partition in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+        partition.error_code = code::UNSTABLE_OFFSET_COMMIT;
+        partition.committed_offset = OFFSET_STORED;
+    }
 }
 
 /// The committed offsets of a group. `None` stands for one that an open transaction may change.
