@@ -231,6 +231,7 @@ impl Driver<'_> {
         if next == held.receipt {
             self.book.borrow_mut().end_update(number, until, held.asked..self.world.now());
         }
+        self.note(format_args!("has hidden {number}"));
         held.receipt = next;
         Ok(())
     }

@@ -70,6 +70,18 @@ impl<'a> History<'a> {
         }
     }
 
+    /// Whether a user's permissions on the subscriptions allow an action. They never change.
+    pub(super) fn may_use_queue(&self, user: Name, action: Action) -> bool {
+        let rights = |topic| self.permissions.of(user, topic);
+        match action {
+            Action::Produce { .. } | Action::Send { .. } => true,
+            Action::Output { topic, owner, .. } | Action::Reject { topic, owner } => {
+                rights(topic).receives || (owner == user && rights(topic).manages)
+            }
+            Action::Subscribe(change) => rights(change.topic).manages,
+        }
+    }
+
     /// Checks that each acknowledged write has its record.
     pub(super) fn check_stored(&self, records: &[ConsumerRecord]) -> Result<(), String> {
         let stored: BTreeSet<_> =

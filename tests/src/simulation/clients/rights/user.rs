@@ -61,6 +61,9 @@ impl<'a> User<'a> {
             Box::pin(self.call(action, &mark.to_string())).await.map_err(|it| it.to_string());
         world.note(format_args!("{} tried {mark} {action:?}: {outcome:?}", self.name));
         if outcome? {
+            if !self.history.may_use_queue(self.name, action) {
+                world.violated(format!("{} was not refused {action:?}", self.name));
+            }
             self.history.acknowledge(mark, world.now());
             world.acknowledged.update(|count| count + 1);
         }

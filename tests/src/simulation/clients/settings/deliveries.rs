@@ -22,7 +22,11 @@ pub(super) fn check(history: &History) -> Result<(), String> {
             let since = &(delivery.call.start..Duration::MAX);
             let length =
                 settings.least("lease", since).min(settings.least("worker.timeout", since));
-            let end = (since.start + seconds(length)).min(delivery.let_go.unwrap_or(Duration::MAX));
+            let mut end = since.start + seconds(length);
+            if let Some(call) = delivery.extension.as_ref().filter(|call| call.end < end) {
+                end = call.start + seconds(length);
+            }
+            let end = end.min(delivery.let_go.unwrap_or(Duration::MAX));
             leases.push(Lease { number, task, delivery, held: delivery.call.end..end });
         }
     }

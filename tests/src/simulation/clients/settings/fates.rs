@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use duramen_client::SettleResult;
 
-use super::history::{History, Task, Verdict, forbid};
+use super::history::{History, Task, VALUE_BYTES, Verdict, forbid};
 use super::table::{EVER, SHORT_RETENTION, limit, seconds};
 use crate::simulation::plan::DEAD_TASKS;
 
@@ -140,11 +140,12 @@ impl Case<'_> {
     }
 
     fn may_die(&self, cause: &str) -> bool {
-        let attempts = self.history.settings.least("max.deliveries", &self.life);
+        let [first, last] = self.history.settings.values("max.deliveries", &self.life).map(limit);
+        let attempts = first.min(last);
         match cause {
             "rejected" => self.attempts(Verdict::Reject).next().is_some(),
             // A lowered limit also ends the messages whose leases have expired that often.
-            "failed" if attempts < self.history.settings.most("max.deliveries", &self.life) => true,
+            "failed" if last < first => true,
             "failed" => self.attempts(Verdict::Retry).any(|attempt| attempt >= attempts),
             // No worker sees the deliveries of a lost response.
             "lease-expired" => attempts < u32::MAX,
@@ -167,9 +168,21 @@ impl Case<'_> {
     }
 
     fn may_overflow(&self, action: &str) -> bool {
-        let is_unlimited =
-            self.stays("max.length", "unlimited") && self.stays("max.length.bytes", "unlimited");
-        !is_unlimited && self.may_be("overflow", action)
+        let Self { history, task, fate, .. } = *self;
+        let end = fate
+            .at
+            .filter(|_| !history.has_wrong_clocks)
+            .unwrap_or(crate::simulation::DURATION_MAX);
+        let may_have_waited = |it: &&Task| {
+            it.partition == task.partition
+                && it.sent < end + history.clock_error()
+                && !it.is_done_before(task.sent)
+        };
+        let length = history.tasks.iter().filter(may_have_waited).count();
+        let most = |name| history.settings.least(name, &self.life) as usize;
+        let may_be_full =
+            length > most("max.length") || length * VALUE_BYTES > most("max.length.bytes");
+        may_be_full && self.may_be("overflow", action)
     }
 
     fn may_repeat(&self, original: &Task) -> bool {

@@ -47,10 +47,14 @@ pub(super) struct Delivery {
     pub(super) is_head: bool,
     pub(super) number: u32,
     pub(super) attempt: u32,
+    /// The call that has extended the lease.
+    pub(super) extension: Option<Range<Duration>>,
     /// When the worker began to settle the messages of the response, or to close their session.
     pub(super) let_go: Option<Duration>,
     pub(super) verdict: Option<Verdict>,
     pub(super) result: Option<SettleResult>,
+    /// When the result arrived.
+    pub(super) settled: Option<Duration>,
 }
 
 #[derive(Default)]
@@ -79,6 +83,10 @@ impl Task {
 
     pub(super) fn is_done(&self) -> bool {
         self.deliveries.iter().any(|it| it.is_accepted(Verdict::Done))
+    }
+
+    pub(super) fn is_done_before(&self, time: Duration) -> bool {
+        self.deliveries.iter().any(|it| it.is_accepted(Verdict::Done) && it.settled < Some(time))
     }
 }
 

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use duramen_client::{ClientError, Message, Queue, QueueSession, ReceiveOptions, Settled};
+use duramen_client::{
+    ClientError, Message, Queue, QueueSession, ReceiveOptions, SettleResult, Settled,
+};
 use tokio::time::sleep;
 
 use super::super::RETRY;
@@ -65,7 +67,7 @@ impl Clients<'_> {
         let work = Duration::from_millis(self.rng.of(1..=work_ms));
         sleep(work / 2).await;
         if !has_sessions && self.has_mishap(20) {
-            queue.settle(batch.iter().map(|it| it.message.extend(None)).collect()).await?;
+            self.extend(queue, &batch).await?;
         }
         sleep(work / 2).await;
         for held in &batch {
@@ -109,6 +111,18 @@ impl Clients<'_> {
         change(&mut self.history.borrow_mut().tasks[held.task].deliveries[held.delivery]);
     }
 
+    async fn extend(&self, queue: &Queue, batch: &[Held]) -> Result<(), ClientError> {
+        let asked = self.world.now();
+        let results =
+            queue.settle(batch.iter().map(|it| it.message.extend(None)).collect()).await?;
+        for (held, result) in batch.iter().zip(results) {
+            if result == SettleResult::Accepted {
+                self.update(held, |it| it.extension = Some(asked..self.world.now()));
+            }
+        }
+        Ok(())
+    }
+
     async fn settle(
         &self,
         queue: &Queue,
@@ -137,6 +151,7 @@ impl Clients<'_> {
             self.world.answered(TASKS, held.message.partition.get());
             self.update(held, |it| {
                 it.result = Some(result);
+                it.settled = Some(self.world.now());
                 self.world.note(format_args!("task {} {:?}: {result:?}", held.task, it.verdict));
             });
         }
