@@ -54,6 +54,19 @@ fn consumer_advances_with_a_store_slower_than_its_wait() {
 }
 
 #[test]
+fn blocks_that_fill_the_cache_are_read_without_pauses() {
+    play_with(
+        1,
+        |it| it.tier.as_mut().unwrap().cache_bytes = 100 << 10,
+        async |scene| {
+            scene.create(1, &[]).await.unwrap();
+            scene.write_cold(0..40).await;
+            timeout(Duration::from_secs(2), scene.assert_has(0..40)).await.unwrap();
+        },
+    );
+}
+
+#[test]
 fn hundreds_of_readers_share_a_bounded_cache() {
     play(1, async |scene| {
         scene.write_cold(0..100).await;

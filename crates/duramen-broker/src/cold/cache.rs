@@ -277,7 +277,8 @@ impl Cache {
 
     fn reserve(&self, key: Key, bytes: u64) -> bool {
         let mut slots = lock(&self.slots);
-        let room = self.bytes_max.saturating_sub(bytes);
+        // A block that fills the cache must not wait for the footers that were loaded ahead.
+        let room = self.bytes_max.saturating_sub(bytes).max(8 * PART_BYTES_MIN);
         let has_room = shrink(&mut slots, room, Instant::now());
         if let Some(slot) = slots.get_mut(&key).filter(|_| has_room) {
             slot.stage = Stage::Loading;
