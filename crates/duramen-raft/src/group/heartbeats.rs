@@ -191,10 +191,13 @@ impl RaftGroup {
             let renewed = async {
                 let mut metrics = self.raft.metrics();
                 let asked = Instant::now();
-                // The answer of a distant majority is already stale when it arrives.
+                // The answer of a distant majority is already stale when it arrives. A busy node needs
+                // the margin of a fresh one.
                 let is_answered = || {
-                    self.answered_ago()
-                        .is_some_and(|ago| ago <= asked.elapsed() && ago < limits::WRITE_LEASE)
+                    self.links.patience().is_zero()
+                        && self
+                            .answered_ago()
+                            .is_some_and(|ago| ago <= asked.elapsed() && ago < limits::WRITE_LEASE)
                 };
                 let triggered = self.raft.trigger().heartbeat().await;
                 while triggered.is_ok()
