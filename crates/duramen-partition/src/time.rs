@@ -179,7 +179,10 @@ impl ClusterTime {
         if state != ClockState::Unknown {
             known.origin = Some(median);
         }
-        if agreeing < clocks.len() && known.disputed_at.is_none() {
+        if clocks.len() == nodes {
+            // No further clock can come.
+            known.disputed_at = None;
+        } else if agreeing < clocks.len() && known.disputed_at.is_none() {
             known.disputed_at = Some(self.clock.monotonic());
         }
         known.latest_origin = known.latest_origin.max(sorted.last().copied());
@@ -237,6 +240,15 @@ mod tests {
         time.note_asked(1);
         assert!(!time.awaits_more_clocks(1), "an old node does not tell its clock");
         compare(&time, &[0], 3);
+        assert!(!time.awaits_more_clocks(2));
+    }
+
+    #[test]
+    fn dispute_is_awaited_only_while_a_clock_is_missing() {
+        let (_, time) = node(0);
+        compare(&time, &[DAY], 3);
+        assert!(time.awaits_more_clocks(1));
+        compare(&time, &[DAY, 2 * DAY], 3);
         assert!(!time.awaits_more_clocks(2));
     }
 

@@ -17,6 +17,7 @@ pub(crate) async fn run(local: &LocalNode) {
     let mut interval = tokio::time::interval(limits::CLOCK_INTERVAL);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let own = local.host.identity().node;
+    local.host.time().note_asked(0);
     loop {
         interval.tick().await;
         let nodes = local.metadata().state().nodes().count();
