@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_client::{
-    Offset, ProducerOptions, ProducerRecord, QueueChange, ReceiveOptions, Settled, Start,
+    ConsumerOptions, Offset, ProducerOptions, ProducerRecord, QueueChange, ReceiveOptions, Settled,
+    Start,
 };
 use duramen_tests::tiered::objects;
 use futures::future::{join, join_all};
@@ -57,11 +58,22 @@ fn consumer_advances_with_a_store_slower_than_its_wait() {
 fn blocks_that_fill_the_cache_are_read_without_pauses() {
     play_with(
         1,
-        |it| it.tier.as_mut().unwrap().cache_bytes = 100 << 10,
+        |it| it.tier.as_mut().unwrap().cache_bytes = 256 << 10,
         async |scene| {
-            scene.create(1, &[]).await.unwrap();
-            scene.write_cold(0..40).await;
-            timeout(Duration::from_secs(2), scene.assert_has(0..40)).await.unwrap();
+            let settings = [("segment.bytes", "1MiB"), ("max.message.bytes", "512KiB")];
+            scene.create(1, &settings).await.unwrap();
+            let producer = scene.client.producer(TOPIC, ProducerOptions::default()).await.unwrap();
+            let large: Bytes = (0..70).flat_map(value).collect();
+            for offset in 0..4 {
+                producer.send_now(ProducerRecord::new(large.clone())).await.unwrap();
+                scene.cool(offset + 1).await;
+            }
+            let options = ConsumerOptions::default().start(Start::First);
+            let mut consumer = scene.client.consumer(TOPIC, options).await.unwrap();
+            for _ in 0..4 {
+                let record = timeout(Duration::from_secs(1), consumer.next()).await.unwrap();
+                assert_eq!(record.unwrap().unwrap().value.as_ref(), Some(&large));
+            }
         },
     );
 }
