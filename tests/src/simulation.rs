@@ -145,7 +145,7 @@ fn simulate(world: &Rc<World>, nodes: Vec<Rc<Node>>) -> Losses {
     }
     if !world.is_violated() {
         cost::check_totals(world, &nodes);
-        nodes.iter().for_each(|node| sim.crash(node.name.as_str()));
+        nodes.iter().for_each(|node| node.kill(&mut sim));
         dumps::take(world, &nodes);
         judge(world);
     }

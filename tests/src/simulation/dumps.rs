@@ -19,7 +19,6 @@ const METADATA_KEY: u32 = u32::MAX - 1;
 /// Adds the logs of all partitions and of the metadata to the history. No process may have them
 /// open.
 pub(super) fn take(world: &World, nodes: &[Rc<Node>]) {
-    nodes.iter().for_each(|node| node.disk.kill());
     for (key, replicas) in directories(world, nodes) {
         take_key(world, key, &replicas);
     }
@@ -36,20 +35,22 @@ pub(super) fn different_payloads(world: &World, nodes: &[Rc<Node>]) -> Option<St
         });
         report.is_ok().then_some(all)
     };
-    let mut partitions = directories(world, nodes);
-    partitions.retain(|key, _| {
-        let topic = world.keys.borrow().get(*key as usize).map(|it| &world.plan.topics[it.topic]);
-        // The replicas of a tiered topic delete their segments at different times.
-        topic.is_some_and(|it| [BALANCES, TRANSFERS].contains(&it.name.as_str()) && !it.is_tiered())
-    });
-    partitions.retain(|_, replicas| {
-        let found: Vec<_> = replicas.iter().map(payloads).collect();
-        found.iter().any(|it| it.is_none() || *it != found[0])
-    });
-    partitions
-        .into_keys()
-        .next()
-        .map(|key| format!("the replicas of key {key} have different payloads"))
+    for (key, replicas) in directories(world, nodes) {
+        let topic = world.keys.borrow().get(key as usize).map(|it| &world.plan.topics[it.topic]);
+        let Some(topic) = topic.filter(|it| [BALANCES, TRANSFERS].contains(&it.name.as_str()))
+        else {
+            continue;
+        };
+        let Some(found) = replicas.iter().map(payloads).collect::<Option<Vec<_>>>() else {
+            return Some(format!("could not read a replica of key {key}"));
+        };
+        let Some(longest) = found.iter().max_by_key(|it| it.len()) else { continue };
+        // The replicas of a tiered topic delete their oldest segments at different times.
+        if !found.iter().all(|it| it == longest || (topic.is_tiered() && longest.ends_with(it))) {
+            return Some(format!("the replicas of key {key} have different payloads"));
+        }
+    }
+    None
 }
 
 /// Returns the replicas of each key.

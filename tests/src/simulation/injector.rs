@@ -226,15 +226,14 @@ impl Injector {
                 self.world.note(format_args!("{} stopped: {reason}", node.name));
                 if !node.must_stop.get() {
                     self.losses.stopped += 1;
-                    if !node.may_fail.get() {
+                    if !node.may_fail(now) {
                         self.world.violated(format!(
                             "{} has stopped without a fault: {reason}",
                             node.name
                         ));
                     }
                 }
-                sim.crash(node.name.as_str());
-                node.disk.kill();
+                node.kill(sim);
                 let wait = Duration::from_millis(self.rng.of(200..=1_500));
                 node.down_until.set(Some(now + wait));
             }
@@ -342,6 +341,7 @@ impl Injector {
             node.disk.set_capacity(None);
             node.disk.clear_faults();
             node.disk.cancel_crash();
+            node.disk_fails_until.update(|end| end.min(Some(now)));
             if node.down_until.get().is_some() {
                 node.down_until.set(Some(now));
             }

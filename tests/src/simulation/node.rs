@@ -1,20 +1,21 @@
 //! A simulated node: its disk, its clock, and the process that uses them.
 
 use std::cell::{Cell, RefCell};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_broker::{Broker, GroupOptions, NodeOptions, StartOptions, TierOptions};
 use duramen_env::store::SimStore;
-use duramen_env::{Env, SimDelays, SimDisk, Tasks, TokioClock};
+use duramen_env::{CrashMode, Disk as _, Env, SimDelays, SimDisk, Tasks, TokioClock};
 use duramen_group::UniformSticky;
 use duramen_kafka::KafkaOptions;
 use duramen_types::{FeatureLevel, NodeId, PartitionId};
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, TryStreamExt as _};
+use turmoil::Sim;
 
 use super::SimError;
 use super::fault::FaultKind;
@@ -30,6 +31,9 @@ const LOOK: Duration = Duration::from_millis(100);
 
 /// How long a stopping node waits until the others can do without it.
 const STOP_WAIT: Duration = Duration::from_secs(2);
+
+/// How long a slow or hanging disk can delay the report of an earlier error.
+const ERROR_DELAY_MAX: Duration = Duration::from_secs(12);
 
 /// A node's data directory.
 pub(super) const DATA: &str = "/data";
@@ -60,8 +64,8 @@ pub(super) struct Node {
     pub(super) other_store: RefCell<Option<SimStore>>,
     /// Whether the process should hand over and stop.
     pub(super) must_stop: Cell<bool>,
-    /// Whether a fault of its disk could make it stop by itself.
-    pub(super) may_fail: Cell<bool>,
+    /// The end of the last fault of its disk that could make it stop by itself.
+    pub(super) disk_fails_until: Cell<Option<Duration>>,
     /// Why the process stopped.
     pub(super) failure: RefCell<Option<String>>,
     /// A partition whose leadership must be transferred.
@@ -88,7 +92,7 @@ impl Node {
             level: Cell::new(if number <= plan.nodes { plan.level } else { FeatureLevel::NEWEST }),
             other_store: RefCell::default(),
             must_stop: Cell::default(),
-            may_fail: Cell::new(plan.node(number).disk_bytes.is_some()),
+            disk_fails_until: Cell::new(plan.node(number).disk_bytes.map(|_| Duration::MAX)),
             failure: RefCell::default(),
             hand_over: RefCell::default(),
             down_until: Cell::default(),
@@ -101,6 +105,38 @@ impl Node {
     /// Restores the disk's original size.
     pub(super) fn restore_disk_size(&self) {
         self.disk.set_capacity(self.plan.disk_bytes);
+    }
+
+    /// Whether a fault of its disk explains that the process has stopped by itself.
+    pub(super) fn may_fail(&self, now: Duration) -> bool {
+        self.disk_fails_until.get().is_some_and(|end| now.saturating_sub(end) <= ERROR_DELAY_MAX)
+    }
+
+    /// Kills the process like `kill -9`. Its written data remains in the page cache.
+    pub(super) fn kill(&self, sim: &mut Sim<'_>) {
+        self.end_process(sim);
+        self.disk.kill();
+    }
+
+    /// Cuts the power. Without a mode, the disk has already lost its power.
+    pub(super) fn cut_power(&self, sim: &mut Sim<'_>, mode: Option<CrashMode>) {
+        self.end_process(sim);
+        self.disk.cancel_crash();
+        if let Some(mode) = mode {
+            self.disk.crash(mode);
+        }
+        self.disk.reopen();
+    }
+
+    fn end_process(&self, sim: &mut Sim<'_>) {
+        sim.crash(self.name.as_str());
+        self.failure.take();
+    }
+
+    /// Removes the data directory. The process must have ended.
+    pub(super) fn wipe(&self) -> std::io::Result<()> {
+        self.disk.remove_dir_all(DATA.as_ref())?;
+        self.disk.sync_dir(Path::new("/"))
     }
 
     pub(super) fn id(&self) -> NodeId {

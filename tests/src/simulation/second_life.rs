@@ -9,7 +9,6 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -17,15 +16,15 @@ use bytes::Bytes;
 use duramen_checker::{Fate, Placed};
 use duramen_client::{Client, PartitionId, ProducerOptions, ProducerRecord};
 use duramen_copy::{MemoryArchive, RestoreOptions, SavedRange};
+use duramen_env::CrashMode;
 use duramen_env::store::SimStore;
-use duramen_env::{CrashMode, Disk as _};
 use duramen_metadata::ConfigKey;
 use duramen_types::ClusterId;
 use tokio::time::sleep;
 use turmoil::Sim;
 
 use super::clients::{RETRY, connect};
-use super::node::{DATA, Node};
+use super::node::Node;
 use super::plan::{BALANCES, Plan, TASKS, TopicPlan};
 use super::reading::{Reading, read};
 use super::rng::Rng;
@@ -92,8 +91,7 @@ pub(super) fn run(
     world.note("the cluster is lost");
     world.witness.take();
     for node in nodes {
-        node.disk.remove_dir_all(DATA.as_ref())?;
-        node.disk.sync_dir(Path::new("/"))?;
+        node.wipe()?;
         node.other_store.replace(Some(store.clone()));
         sim.bounce(node.name.as_str());
     }
@@ -107,9 +105,7 @@ pub(super) fn run(
         }
         if wants_power_cut.take() {
             for node in nodes {
-                sim.crash(node.name.as_str());
-                node.disk.crash(rng.pick(&CrashMode::ALL));
-                node.disk.reopen();
+                node.cut_power(sim, Some(rng.pick(&CrashMode::ALL)));
                 sim.bounce(node.name.as_str());
             }
         }

@@ -123,8 +123,10 @@ pub(super) struct World {
     pub(super) legacy: RefCell<Legacy>,
     /// The topics whose deletion was acknowledged.
     pub(super) deleted: RefCell<Vec<TopicId>>,
-    /// The loads that keep the faults from beginning, or later the load from ending.
+    /// The loads that are not set up yet. The faults wait for them.
     pub(super) unready: RefCell<BTreeSet<Load>>,
+    /// The loads that have done too little so far. The draining waits for them.
+    pub(super) unfinished: RefCell<BTreeSet<Load>>,
     pub(super) recorder: Recorder,
     pub(super) group: GroupBook,
     pub(super) witness: RefCell<Witness>,
@@ -174,6 +176,7 @@ impl World {
             legacy: RefCell::default(),
             deleted: RefCell::default(),
             unready: RefCell::default(),
+            unfinished: RefCell::default(),
             plan,
             phase: Cell::new(Phase::Starting),
             entered: Cell::default(),

@@ -52,11 +52,11 @@ pub(super) async fn run(world: &World) {
     it.repeat(async |channel| declare_queues(channel).await).await;
     world.begin(Load::Amqp).await;
     let enough = async {
-        world.unready.borrow_mut().insert(Load::Amqp);
+        world.unfinished.borrow_mut().insert(Load::Amqp);
         while it.confirmed.borrow().len() < CONFIRMED_MIN {
             sleep(RETRY).await;
         }
-        world.unready.borrow_mut().remove(&Load::Amqp);
+        world.unfinished.borrow_mut().remove(&Load::Amqp);
     };
     futures::join!(
         enough,

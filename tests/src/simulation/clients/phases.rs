@@ -1,6 +1,7 @@
 //! Controls a run: creates the topics, and after the faults checks that all partitions work again,
 //! that the replicas converge, and that a new consumer can read all records.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
@@ -75,7 +76,7 @@ async fn run_load(world: &World, client: &Client, load: Load) {
 
 /// Starts the faults when all loads are ready, and ends the loads when the cluster has healed.
 async fn pace_loads(world: &Rc<World>, client: &Client) {
-    wait_for_loads(world).await;
+    wait_for_loads(&world.unready).await;
     world.enter(Phase::Faults);
     world.reached(Phase::Healing).await;
     serve_again(world).await;
@@ -95,12 +96,12 @@ async fn pace_loads(world: &Rc<World>, client: &Client) {
         return world.violated(error);
     }
     extend_load(world).await;
-    wait_for_loads(world).await;
+    wait_for_loads(&world.unfinished).await;
     world.enter(Phase::Draining);
 }
 
-async fn wait_for_loads(world: &World) {
-    while !world.unready.borrow().is_empty() {
+async fn wait_for_loads(loads: &RefCell<BTreeSet<Load>>) {
+    while !loads.borrow().is_empty() {
         tokio::time::sleep(RETRY / 4).await;
     }
 }

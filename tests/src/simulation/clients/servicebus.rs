@@ -152,7 +152,7 @@ impl Clients<'_> {
 
     async fn end_load(&self) {
         let world = self.world;
-        world.unready.borrow_mut().insert(Load::ServiceBus);
+        world.unfinished.borrow_mut().insert(Load::ServiceBus);
         world.reached(Phase::Healing).await;
         let until = world.now() + FINISH_WITHIN;
         let is_enough = || {
@@ -163,7 +163,7 @@ impl Clients<'_> {
             world.entered.set(world.now());
             sleep(RETRY).await;
         }
-        world.unready.borrow_mut().remove(&Load::ServiceBus);
+        world.unfinished.borrow_mut().remove(&Load::ServiceBus);
     }
 
     /// Empties both queues. The last pass finds outputs that were stored late or twice.

@@ -46,10 +46,7 @@ impl Injector {
         self.world.tally.borrow_mut().count(FaultKind::Wipe, was_leader);
         let back = sim.elapsed() + Duration::from_millis(self.rng.of(200..=5_000));
         self.power_off(sim, &node, Some(CrashMode::KeepNone), back);
-        let wiped = node
-            .disk
-            .remove_dir_all(DATA.as_ref())
-            .and_then(|()| node.disk.sync_dir(Path::new("/")));
+        let wiped = node.wipe();
         self.world.note(format_args!("{} is wiped: {wiped:?}", node.name));
     }
 
@@ -87,8 +84,7 @@ impl Injector {
     pub(super) fn show_flip(&mut self, sim: &mut Sim<'_>, now: Duration) {
         let Some((node, boots)) = self.flipped.take() else { return };
         if node.boots() == boots && node.is_up() {
-            sim.crash(node.name.as_str());
-            node.disk.kill();
+            node.kill(sim);
             node.down_until.set(Some(now));
         }
     }

@@ -97,14 +97,7 @@ impl Injector {
         back: Duration,
     ) {
         self.world.note(format_args!("power of {} cut, {mode:?}", node.name));
-        let name = node.name.clone();
-        self.network.silenced(sim, &name, |sim| sim.crash(name.as_str()));
-        node.disk.cancel_crash();
-        if let Some(mode) = mode {
-            node.disk.crash(mode);
-        }
-        node.disk.reopen();
-        node.failure.borrow_mut().take();
+        self.network.silenced(sim, &node.name, |sim| node.cut_power(sim, mode));
         node.down_until.set(Some(back));
     }
 
@@ -140,8 +133,6 @@ impl Injector {
 
 /// Kills a process. The supervisor starts it again after a time.
 pub(super) fn kill_for(sim: &mut Sim<'_>, node: &Node, time: Duration) {
-    sim.crash(node.name.as_str());
-    node.disk.kill();
-    node.failure.borrow_mut().take();
+    node.kill(sim);
     node.down_until.set(Some(sim.elapsed() + time));
 }

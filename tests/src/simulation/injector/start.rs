@@ -188,7 +188,7 @@ impl Injector {
             until: now + TRAP_FOR,
             node: Rc::clone(&node),
         });
-        node.may_fail.set(true);
+        node.disk_fails_until.update(|end| end.max(Some(now + TRAP_FOR)));
         node.disk.inject(fault.lying());
     }
 
@@ -197,7 +197,7 @@ impl Injector {
         // Either leave less space than the node reserves, which it notices in time, or so little
         // that the next writes fail.
         let room = self.rng.pick(&[DISK_RESERVE_BYTES / 2, 16 << 10, 0]);
-        node.may_fail.set(true);
+        node.disk_fails_until.update(|end| end.max(Some(sim.elapsed() + episode.lasts)));
         node.disk.set_capacity(Some(used_bytes(&node.disk) + room));
         self.began(sim, episode, &[Rc::clone(&node)], Undo::Capacity(node));
     }

@@ -1,17 +1,16 @@
 //! Executes what the clients of a mixed run want to happen to machines and links. This is possible
 //! only between two steps.
 
-use std::path::Path;
 use std::rc::Rc;
 
-use duramen_env::{CrashMode, Disk as _};
+use duramen_env::CrashMode;
 use turmoil::Sim;
 
 use super::stage::Stage;
 use crate::simulation::fault::FaultKind;
 use crate::simulation::injector::Losses;
 use crate::simulation::network::{Link, Network};
-use crate::simulation::node::{self, DATA, Node};
+use crate::simulation::node::{self, Node};
 use crate::simulation::plan::Plan;
 
 /// Something that happens to the machines. Nodes are named by their numbers.
@@ -75,9 +74,7 @@ impl Machines {
                 numbers.into_iter().for_each(|number| sim.bounce(Plan::node_name(number)));
             }
             Action::Wipe(number) => {
-                let disk = &self.nodes.iter().find(|node| node.number == number)?.disk;
-                disk.remove_dir_all(DATA.as_ref()).ok()?;
-                disk.sync_dir(Path::new("/")).ok()?;
+                self.nodes.iter().find(|node| node.number == number)?.wipe().ok()?;
                 return Some(FaultKind::Wipe);
             }
             Action::Isolate(numbers) => {
@@ -102,14 +99,10 @@ impl Machines {
 
     fn stop(&mut self, sim: &mut Sim<'_>, numbers: &[u64], mode: Option<CrashMode>) -> FaultKind {
         for node in self.nodes.iter().filter(|node| numbers.contains(&node.number)) {
-            let name = node.name.as_str();
-            if let Some(mode) = mode {
-                self.network.silenced(sim, name, |sim| sim.crash(name));
-                node.disk.crash(mode);
-                node.disk.reopen();
+            if mode.is_some() {
+                self.network.silenced(sim, &node.name, |sim| node.cut_power(sim, mode));
             } else {
-                sim.crash(name);
-                node.disk.kill();
+                node.kill(sim);
             }
         }
         match (mode, numbers.len() == self.nodes.len()) {
@@ -124,7 +117,7 @@ impl Machines {
     }
 
     fn replace_cluster(&mut self, sim: &mut Sim<'_>, number: u64) {
-        self.nodes.iter().for_each(|node| sim.crash(node.name.as_str()));
+        self.nodes.iter().for_each(|node| node.kill(sim));
         // The witness cannot tell the metadata groups of two clusters apart.
         duramen_env::witness::set_witness(None);
         let world = Rc::clone(&self.stage.world);
