@@ -16,6 +16,7 @@ mod cost;
 mod dumps;
 mod fault;
 mod group_book;
+mod heap;
 mod injector;
 mod load;
 mod mixed;
@@ -48,6 +49,7 @@ use plan::Plan;
 use world::{Phase, World};
 
 pub use fault::{Count, FaultKind, Tally};
+pub use heap::CountingAllocator;
 pub use injector::Losses;
 pub use load::{Load, Preset};
 pub use outcome::{Outcome, RunFigures};
@@ -155,6 +157,7 @@ fn simulate(world: &Rc<World>, nodes: Vec<Rc<Node>>) -> Losses {
     {
         world.violated(format!("after the loss of the cluster: {error}"));
     }
+    cost::check_memory(world, &nodes);
     losses
 }
 

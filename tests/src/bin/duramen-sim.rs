@@ -10,12 +10,12 @@ use clap::{
 };
 use duramen_tests::campaign;
 use duramen_tests::guard;
-use duramen_tests::simulation::{self, FaultKind, Load, Preset, Sweep};
+use duramen_tests::simulation::{self, CountingAllocator, FaultKind, Load, Preset, Sweep};
 use rustix::process::{Resource, Rlimit};
 use rustix::time::ClockId;
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 /// Maximum CPU time for one seed, in seconds. The system then ends the process.
 const CPU_MAX_S: u64 = 300;

@@ -1,7 +1,7 @@
 //! Checks that the bytes which nodes send, write and keep follow the payload and the settings.
 //!
-//! The bounds apply to runs with [`Load::Bulk`]. In the others, the fixed costs of beats and syncs
-//! exceed the payload.
+//! Except for memory, the bounds apply to runs with [`Load::Bulk`]. In the others, the fixed costs of
+//! beats and syncs exceed the payload.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -34,6 +34,15 @@ const SENT_FACTOR: u64 = 3;
 
 /// A byte is written to the journal and to a segment, after zeros and in whole blocks.
 const WRITTEN_FACTOR: u64 = 12;
+
+/// The memory that does not shrink with the scale: connections, tasks and internal partitions.
+const PROCESS_BYTES: u64 = 8 << 20;
+
+/// The same for the connections and objects of each load.
+const LOAD_BYTES: u64 = 4 << 20;
+
+/// The same for each partition of the plan.
+const REPLICA_BYTES: u64 = 128 << 10;
 
 /// What a node was sent by the others, and what it has appended of that.
 #[derive(Clone, Copy)]
@@ -183,6 +192,29 @@ pub(super) fn check_totals(world: &World, nodes: &[Rc<Node>]) {
             world.violated(figures);
         } else {
             world.note(figures);
+        }
+    }
+}
+
+/// Compares the memory that the ended processes have held with their budget.
+pub(super) fn check_memory(world: &World, nodes: &[Rc<Node>]) {
+    let plan = &world.plan;
+    // The plan sets the sizes of the journal and of the tier's cache apart from the budget.
+    let mut bound = plan.scale.size(plan.memory.bytes()) as u64 + plan.journal_bytes;
+    if world.has_tier() {
+        bound += plan.tier_cache_bytes;
+    }
+    bound += PROCESS_BYTES + LOAD_BYTES * plan.loads.len() as u64;
+    bound += REPLICA_BYTES * world.keys.borrow().len() as u64;
+    for node in nodes {
+        let held = node.held_bytes_max.get();
+        // The sizes depend on the build, so they stay out of the trace.
+        tracing::info!(node = node.number, held, bound, "memory");
+        if held > bound {
+            world.violated(format!(
+                "cost: {} has held {held} bytes, and may hold {bound}",
+                node.name
+            ));
         }
     }
 }

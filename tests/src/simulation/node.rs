@@ -19,6 +19,7 @@ use turmoil::Sim;
 
 use super::SimError;
 use super::fault::FaultKind;
+use super::heap;
 use super::load::Load;
 use super::plan::{NodePlan, Plan};
 use super::security;
@@ -74,6 +75,8 @@ pub(super) struct Node {
     pub(super) down_until: Cell<Option<Duration>>,
     /// When the process was last restarted.
     pub(super) started: Cell<Duration>,
+    /// The most memory that one of its processes has held at its end.
+    pub(super) held_bytes_max: Cell<u64>,
 }
 
 impl Node {
@@ -97,6 +100,7 @@ impl Node {
             hand_over: RefCell::default(),
             down_until: Cell::default(),
             started: Cell::default(),
+            held_bytes_max: Cell::default(),
         });
         node.restore_disk_size();
         node
@@ -129,7 +133,9 @@ impl Node {
     }
 
     fn end_process(&self, sim: &mut Sim<'_>) {
-        sim.crash(self.name.as_str());
+        // The disk, the store and the histories outlast the process, so they do not count.
+        let held = heap::freed_by(|| sim.crash(self.name.as_str()));
+        self.held_bytes_max.update(|most| most.max(held));
         self.failure.take();
     }
 
