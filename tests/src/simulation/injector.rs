@@ -25,6 +25,7 @@ use super::node::{self, Node};
 use super::plan::Episode;
 use super::progress;
 use super::rng::Rng;
+use super::second_life;
 use super::world::{KeyName, Phase, World};
 
 /// The hosts with the clients.
@@ -166,6 +167,7 @@ impl Injector {
         if now >= self.checked_at + CHECK_INTERVAL {
             self.checked_at = now;
             progress::check(&self.world);
+            second_life::watch_catalogs(&self.world);
             self.costs.check(&self.world, &self.nodes);
         }
         if self.world.phase.get() != Phase::Faults {

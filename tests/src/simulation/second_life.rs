@@ -4,11 +4,16 @@
 //! checks, and so tells what the restored records must be.
 //!
 //! ```text
-//! empty disks ─▶ restore ─▶ compare ─▶ write ─▶ uploads and trims ─▶ power cut ─▶ compare
+//! empty disks ─▶ restore ─▶ compare ─▶ write ─▶ groups, queues ─▶ uploads, trims ─▶ power cut ─▶ compare
 //! ```
+
+mod groups;
+mod queues;
+mod timeline;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -23,6 +28,7 @@ use duramen_types::ClusterId;
 use tokio::time::sleep;
 use turmoil::Sim;
 
+pub(super) use self::timeline::{Event, Timeline};
 use super::clients::{RETRY, connect};
 use super::node::Node;
 use super::plan::{BALANCES, Plan, TASKS, TopicPlan};
@@ -46,7 +52,18 @@ pub(super) struct Legacy {
     topics: BTreeMap<String, Vec<Reading>>,
 }
 
-/// Returns the topics whose readings can be compared. Compaction changes the other one.
+/// The second cluster, and what it is compared with.
+struct Restored<'a> {
+    world: &'a World,
+    client: &'a Client,
+    legacy: Legacy,
+    timeline: Timeline,
+    saved: Vec<SavedRange>,
+    /// The catalog was written within this time.
+    writing: Range<Duration>,
+}
+
+/// Returns the topics with readings that can be compared. Compaction changes the other one.
 fn topics(plan: &Plan) -> impl Iterator<Item = &TopicPlan> {
     plan.topics.iter().filter(|topic| topic.name != BALANCES)
 }
@@ -64,7 +81,26 @@ pub(super) async fn take_stock(world: &World, client: &Client) -> Result<(), Str
 }
 
 fn has_catalog(objects: &BTreeMap<String, Bytes>) -> bool {
-    objects.keys().any(|name| name.contains("/catalog/manifests/"))
+    newest_manifest(objects).is_some()
+}
+
+fn newest_manifest(objects: &BTreeMap<String, Bytes>) -> Option<(u32, &Bytes)> {
+    objects.iter().rev().find_map(|(name, content)| {
+        Some((name.split_once("/catalog/manifests/")?.1.parse().ok()?, content))
+    })
+}
+
+/// Whether the newest catalog admits that it has a stale partition.
+fn is_stale(objects: &BTreeMap<String, Bytes>) -> bool {
+    newest_manifest(objects).is_some_and(|it| String::from_utf8_lossy(it.1).contains("\"stale\":"))
+}
+
+/// Records which catalog is the newest. Must be called regularly.
+pub(super) fn watch_catalogs(world: &World) {
+    if world.plan.lost_at.is_some() {
+        let newest = newest_manifest(&world.store.objects()).map_or(0, |it| it.0);
+        world.timeline.borrow_mut().catalogs.push((world.now(), newest));
+    }
 }
 
 /// Complains if a cluster with a tier has written no catalog.
@@ -123,6 +159,7 @@ async fn inherit(
     let archive =
         MemoryArchive::catalogs(&tier_options(&store), legacy.cluster.ok_or("no cluster")?);
     let number = archive.newest().await?;
+    let is_stale = is_stale(&store.objects());
     let client = &connect(world, 800).await.ok_or("no node has answered")?;
     while client.admin().describe_cluster().await.map_or(0, |it| it.nodes.len() as u64)
         < world.members.get()
@@ -136,25 +173,30 @@ async fn inherit(
     if !saved.iter().any(|it| it.topic == world.plan.topics[0].name) {
         return Err("the catalog lacks the oldest topic".into());
     }
+    let timeline = world.timeline.take();
+    let writing = timeline.writing_of(number);
+    world.note(format_args!("catalog {number} of {writing:?} is restored: {saved:?}"));
+    let cluster = Restored { world, client, legacy, timeline, saved, writing };
+    if !is_stale {
+        cluster.check_ends()?;
+    }
+    let queues = cluster.queues().await?;
     let mut restored = Vec::new();
     // The first catalog can be older than a topic.
-    for topic in topics(&world.plan).filter(|topic| saved.iter().any(|it| it.topic == topic.name)) {
-        let mut readings = read(world, client, &topic.name).await?;
-        for range in saved.iter().filter(|it| it.topic == topic.name) {
-            let at = range.partition as usize;
-            compare(topic, &legacy.topics[&topic.name][at], &readings[at], range.offsets.end)?;
-            compare_with_acknowledgements(world, range, &readings[at])?;
+    for topic in topics(&world.plan).filter(|it| cluster.ranges(&it.name).next().is_some()) {
+        let readings = Box::pin(cluster.continue_topic(topic)).await?;
+        for queue in queues.iter().filter(|it| it.topics.iter().any(|it| it.topic == topic.name)) {
+            Box::pin(cluster.continue_queue(queue, &topic.name, &readings)).await?;
         }
-        // The restored queue of the tasks may be full, and then refuses producers.
-        if topic.is_tiered() && topic.name != TASKS {
-            Box::pin(extend(client, topic, &mut readings)).await?;
-        }
-        restored.push((topic, readings));
+        restored.push((topic, readings, cluster.offsets(&topic.name).await?));
     }
     sleep(COOLING).await;
     wants_power_cut.set(true);
     sleep(RETRY).await;
-    for (topic, before) in restored {
+    for (topic, before, offsets) in restored {
+        if cluster.offsets(&topic.name).await? != offsets {
+            return Err(format!("{} has lost the offsets {offsets:?}", topic.name).into());
+        }
         for (before, after) in before.iter().zip(read(world, client, &topic.name).await?) {
             compare(topic, before, &after, before.offsets.end)?;
             let may_expire = topic.number(ConfigKey::RetentionMs).is_some();
@@ -165,6 +207,49 @@ async fn inherit(
     }
     world.group.count("second_lives");
     Ok(())
+}
+
+impl Restored<'_> {
+    fn ranges(&self, topic: &str) -> impl Iterator<Item = &SavedRange> {
+        self.saved.iter().filter(move |it| it.topic == topic)
+    }
+
+    /// Checks that the catalog ends behind the records that were acknowledged before it began.
+    fn check_ends(&self) -> Result<(), String> {
+        for TopicPlan { name, partitions, .. } in self.world.plan.recorded_topics() {
+            for partition in 0..*partitions {
+                let saved = self.ranges(name).find(|it| it.partition == partition);
+                let end = saved.map_or(0, |it| it.offsets.end);
+                for (at, offset) in self.timeline.of(Event::Acknowledged, name, partition) {
+                    if *at < self.writing.start && *offset >= end {
+                        return Err(format!("the catalog lacks {name}-{partition}/{offset}"));
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks a topic and its groups, and works on with them. Returns its records.
+    async fn continue_topic(&self, topic: &TopicPlan) -> Result<Vec<Reading>, SimError> {
+        let name = &topic.name;
+        let mut readings = read(self.world, self.client, name).await?;
+        let offsets = self.offsets(name).await?;
+        for range in self.ranges(name) {
+            let at = range.partition as usize;
+            compare(topic, &self.legacy.topics[name][at], &readings[at], range.offsets.end)?;
+            compare_with_acknowledgements(self.world, range, &readings[at])?;
+            self.check_offsets(range, &readings[at], &offsets)?;
+        }
+        // The restored queue of the tasks may be full, and then refuses producers.
+        if topic.is_tiered() && name != TASKS {
+            Box::pin(extend(self.client, topic, &mut readings)).await?;
+        }
+        if !topic.is_limited() {
+            Box::pin(self.continue_groups(name, &readings)).await?;
+        }
+        Ok(readings)
+    }
 }
 
 /// Checks that a partition has its earlier records up to `end`, as far as its retention keeps them.
@@ -208,8 +293,9 @@ async fn extend(
     for (partition, reading) in (0..).map(PartitionId::new).zip(readings) {
         for _ in 0..4 {
             let value = content_of(reading.offsets.end, 50_000);
-            let stored =
-                producer.send_now(ProducerRecord::new(value.clone()).partition(partition)).await?;
+            // A queue with sessions needs a key.
+            let record = ProducerRecord::new(value.clone()).key("heir").partition(partition);
+            let stored = producer.send_now(record).await?;
             let offset = stored.offset.get();
             if offset < reading.offsets.end {
                 return Err(format!("{} uses the offset {offset} again", topic.name).into());

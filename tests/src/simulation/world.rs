@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use duramen_client::Message;
 use duramen_env::store::SimStore;
 use duramen_env::{Disk, SimDisk};
 use duramen_log::verify_dir;
@@ -21,7 +22,7 @@ use super::group_book::GroupBook;
 use super::load::Load;
 use super::plan::Plan;
 use super::progress::Progress;
-use super::second_life::Legacy;
+use super::second_life::{Event, Legacy, Timeline};
 use super::security::Processes;
 use super::wires::Wires;
 use super::witness::Witness;
@@ -121,6 +122,7 @@ pub(super) struct World {
     pub(super) processes: Processes,
     pub(super) progress: Progress,
     pub(super) legacy: RefCell<Legacy>,
+    pub(super) timeline: RefCell<Timeline>,
     /// The topics whose deletion was acknowledged.
     pub(super) deleted: RefCell<Vec<TopicId>>,
     /// The loads that are not set up yet. The faults wait for them.
@@ -174,6 +176,7 @@ impl World {
             processes: Processes::default(),
             progress: Progress::default(),
             legacy: RefCell::default(),
+            timeline: RefCell::default(),
             deleted: RefCell::default(),
             unready: RefCell::default(),
             unfinished: RefCell::default(),
@@ -299,6 +302,21 @@ impl World {
     /// Records that a partition has just answered. A planned power failure may wait for that.
     pub(super) fn answered(&self, topic: &str, partition: u32) {
         self.acknowledged_key.set(self.plan.topic(topic).map(|at| self.first_key(at) + partition));
+    }
+
+    /// Records that a group may commit an offset from now on.
+    pub(super) fn may_commit(&self, group: &str, topic: &str, partition: PartitionId, offset: u64) {
+        let event = Event::Reached(group.to_owned());
+        self.timeline.borrow_mut().add(self.now(), event, topic, partition.get(), offset);
+    }
+
+    /// Records the messages of a call that began at `asked`.
+    pub(super) fn leased(&self, queue: &str, asked: Duration, messages: &[Message]) {
+        let mut timeline = self.timeline.borrow_mut();
+        for it in messages {
+            let event = Event::Leased(queue.to_owned());
+            timeline.add(asked, event, &it.topic, it.partition.get(), it.offset.get());
+        }
     }
 
     /// Returns for how long a node has been sick, if one is.

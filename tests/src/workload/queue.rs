@@ -9,7 +9,7 @@ mod audit;
 mod producer;
 mod worker;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, Ref, RefCell};
 use std::collections::BTreeMap;
 use std::fmt::Arguments;
 use std::time::Duration;
@@ -119,6 +119,11 @@ impl<'a> QueueLoad<'a> {
     /// Returns the number of deliveries that have reached a worker.
     pub(crate) fn deliveries(&self) -> u64 {
         self.summary.borrow().deliveries
+    }
+
+    /// Returns what the clients have seen so far.
+    pub(crate) fn history(&self) -> Ref<'_, QueueHistory> {
+        self.history.borrow()
     }
 
     /// Runs the load and the faults to their ends. Fails if the queue has violated a rule.

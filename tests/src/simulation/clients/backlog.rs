@@ -100,8 +100,10 @@ impl<'a> Worker<'a> {
     }
 
     async fn try_work(&mut self) -> Result<(), ClientError> {
+        let asked = self.world.now();
         let messages =
             self.queue.receive(ReceiveOptions::default().max_messages(40).max_wait(RETRY)).await?;
+        self.world.leased(self.queue.name(), asked, &messages);
         let mut places = Vec::new();
         for record in messages.iter().map(|it| &it.record) {
             let place = (record.partition, record.offset.get());

@@ -111,6 +111,7 @@ impl Reader {
         let offsets = offset..offset + 1;
         let delivered = GroupEvent::Delivered { member: self.number, key, offsets };
         self.world.recorder.with(|history| history.group(NUMBER, delivered));
+        self.world.may_commit(GROUP, &record.topic, record.partition, offset + 1);
         record.done();
     }
 

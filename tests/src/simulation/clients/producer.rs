@@ -7,6 +7,7 @@ use duramen_client::{ErrorKind, PartitionId, ProducerOptions};
 
 use super::super::plan::ProducerPlan;
 use super::super::rng::Rng;
+use super::super::second_life::Event;
 use super::super::world::{Phase, World};
 use super::{RETRY, connect, writer};
 use crate::workload::{PendingSend, Schedule, SendResult};
@@ -66,7 +67,15 @@ impl Schedule for RandomSchedule<'_> {
             Ok(stored) => {
                 world.acknowledged.set(world.acknowledged.get() + 1);
                 world.acknowledged_key.set(Some(key));
-                world.advance(&format!("writes to {}", world.plan.topics[self.plan.topic].name));
+                let topic = &world.plan.topics[self.plan.topic].name;
+                world.advance(&format!("writes to {topic}"));
+                world.timeline.borrow_mut().add(
+                    world.now(),
+                    Event::Acknowledged,
+                    topic,
+                    stored.partition.get(),
+                    stored.offset.get(),
+                );
                 world.note(format_args!("ack {op} at {key}/{}", stored.offset));
                 true
             }

@@ -8,6 +8,7 @@ use duramen_client::Client;
 
 use super::super::load::Load;
 use super::super::plan::{Plan, QUEUE_RETENTION_MS};
+use super::super::second_life::Event;
 use super::super::world::{EPOCH, World};
 use super::RETRY;
 use crate::processes::Outcome;
@@ -38,6 +39,14 @@ pub(super) async fn run(world: &World, client: &Client) -> Outcome {
     let summary = load.run(faults).await?;
     world.acknowledged.update(|count| count + summary.acknowledged);
     world.note(format_args!("queue: {summary:?}"));
+    for message in &load.history().messages {
+        let Some((offset, _)) = message.offsets else { continue };
+        for delivery in &message.deliveries {
+            let at = Duration::from_micros(delivery.granted.start);
+            let event = Event::Leased(JOBS.to_owned());
+            world.timeline.borrow_mut().add(at, event, JOBS, message.partition, offset);
+        }
+    }
     Ok(())
 }
 

@@ -131,7 +131,7 @@ impl QueueLoad<'_> {
             counts.filter(|it| it.reason == reason).map(|it| it.count).sum()
         };
         let (done, trimmed) = (ended("done"), ended("trimmed"));
-        let mut history = self.history.take();
+        let mut history = self.history.borrow_mut();
         (history.done, history.trimmed) = (done, trimmed);
         let report = check(&mut history);
         if !report.violations.is_empty() {

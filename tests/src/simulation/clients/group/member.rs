@@ -156,6 +156,7 @@ impl Process<'_> {
                 world.group.count("records_of_later_topics_by_pattern");
             }
         }
+        world.may_commit(GROUP, &record.topic, record.partition, offset + 1);
         record.done();
         self.last.insert(name, record);
     }

@@ -85,6 +85,7 @@ async fn reset(world: &World, client: &Client, rng: &Rng) -> Result<(), ClientEr
     let key = (chosen.partition.topic_id, chosen.partition.partition);
     world.note(format_args!("reset of {} to {offset} begins", chosen.partition));
     audits.borrow_mut().entry(key).or_default().begin_reset(group.fence, offset);
+    world.may_commit(GROUP, &chosen.partition.topic, key.1, offset);
     let to = [GroupOffset::new(chosen.partition, Offset::new(offset))];
     let result = client.groups().reset(GROUP, &to, Some(group.fence)).await;
     let is_back = chosen.committed.is_some_and(|committed| offset < committed.offset.get());

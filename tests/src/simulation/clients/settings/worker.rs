@@ -57,6 +57,7 @@ impl Clients<'_> {
             None if has_sessions => Vec::new(),
             None => queue.receive(options.max_wait(WAIT)).await?,
         };
+        self.world.leased(TASKS, asked, &messages);
         // The settings may rightly leave nothing to deliver, and refuse the producer.
         self.world.advance("receives of a queue with drawn settings");
         let batch = self.require(self.record(worker, asked, messages)).unwrap_or_default();

@@ -1,0 +1,66 @@
+//! Records when the clients of the first cluster have seen which offsets, and when its catalogs have
+//! appeared. This bounds the content of a catalog independently of its writer.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+
+/// What a client has done at an offset.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::simulation) enum Event {
+    /// A producer has received the acknowledgement of the record.
+    Acknowledged,
+    /// This group may commit the offset from now on.
+    Reached(String),
+    /// This queue has leased the message at that time or later.
+    Leased(String),
+}
+
+/// An event, a topic and a partition.
+type Series = (Event, String, u32);
+
+#[derive(Default)]
+pub(in crate::simulation) struct Timeline {
+    /// The number of the newest catalog at each time, or 0.
+    pub(super) catalogs: Vec<(Duration, u32)>,
+    offsets: BTreeMap<Series, Vec<(Duration, u64)>>,
+}
+
+impl Timeline {
+    pub(in crate::simulation) fn add(
+        &mut self,
+        at: Duration,
+        event: Event,
+        topic: &str,
+        partition: u32,
+        offset: u64,
+    ) {
+        self.offsets.entry((event, topic.to_owned(), partition)).or_default().push((at, offset));
+    }
+
+    /// Returns a time that includes the writing of a catalog, which begins after the previous one.
+    pub(super) fn writing_of(&self, number: u32) -> Range<Duration> {
+        let before = self.catalogs.iter().rfind(|(_, newest)| newest + 1 < number);
+        let after = self.catalogs.iter().find(|(_, newest)| *newest >= number);
+        before.map_or(Duration::ZERO, |it| it.0)..after.map_or(Duration::MAX, |it| it.0)
+    }
+
+    /// Returns the times and offsets of an event.
+    pub(super) fn of(&self, event: Event, topic: &str, partition: u32) -> &[(Duration, u64)] {
+        self.offsets.get(&(event, topic.to_owned(), partition)).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the queues that have leased messages both before and after a time.
+    pub(super) fn queues_throughout(&self, time: &Range<Duration>) -> Vec<&str> {
+        let mut queues = Vec::new();
+        for ((event, ..), all) in &self.offsets {
+            if let Event::Leased(queue) = event
+                && all.iter().any(|(at, _)| *at < time.start)
+                && all.iter().any(|(at, _)| *at > time.end)
+            {
+                queues.push(queue.as_str());
+            }
+        }
+        queues
+    }
+}
