@@ -68,6 +68,7 @@ pub(super) struct Injector {
     active: Vec<Active>,
     next_episode: usize,
     isolation: Option<Episode>,
+    common_fault: Option<Episode>,
     began: Duration,
     calm_at: Option<Duration>,
     lost_at: Option<Duration>,
@@ -134,6 +135,7 @@ impl Injector {
             active: Vec::new(),
             next_episode: 0,
             isolation: world.plan.isolation,
+            common_fault: world.plan.common_fault,
             began: Duration::ZERO,
             calm_at: world.plan.sickness.map(|it| it.calm_at),
             lost_at: world.plan.lost_at,
@@ -201,6 +203,9 @@ impl Injector {
         }
         if let Some(episode) = self.isolation.take_if(|episode| self.began + episode.at <= now) {
             self.isolate_clients(sim, episode);
+        }
+        if let Some(episode) = self.common_fault.take_if(|it| self.began + it.at <= now) {
+            self.start_everywhere(sim, episode);
         }
         if now >= self.began + self.world.plan.faults_for {
             self.heal(sim, now);

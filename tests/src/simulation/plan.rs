@@ -73,6 +73,8 @@ pub(super) struct Plan {
     pub(super) episodes: Vec<Episode>,
     /// When one host of clients cannot reach any node, so that its sessions expire.
     pub(super) isolation: Option<Episode>,
+    /// A fault that affects all nodes at once, until the faults end.
+    pub(super) common_fault: Option<Episode>,
     pub(super) sickness: Option<Sickness>,
     /// A second cluster is restored from the bucket as it was this long after the faults began.
     pub(super) lost_at: Option<Duration>,
@@ -127,7 +129,13 @@ impl Plan {
         let has_history = [Load::Records, Load::Bulk, Load::Transactions, Load::Settings]
             .into_iter()
             .any(|it| self.has(it));
-        if has_history && self.level >= FeatureLevel::THIRTEEN && !self.is_wide && rng.percent(60) {
+        // Only a restore from the tier separates transactions from their markers.
+        let percent = if self.has(Load::Transactions) { 80 } else { 60 };
+        if has_history
+            && self.level >= FeatureLevel::THIRTEEN
+            && !self.is_wide
+            && rng.percent(percent)
+        {
             self.tier_interval = Some(Duration::from_secs(rng.pick(&[3, 6])));
         }
         self.snapshot_entries = rng.of(8..=40);
@@ -138,7 +146,8 @@ impl Plan {
         let is_tight = self.has(Load::Mixed) || rng.percent(50);
         self.tier_cache_bytes = if is_tight { 1 << 20 } else { self.memory.tier_cache_bytes() };
         self.object_bytes = 16 << 10;
-        if self.tier_interval.is_some() && rng.percent(30) {
+        let rare_percent = if self.has(Load::Transactions) { 5 } else { 30 };
+        if self.tier_interval.is_some() && rng.percent(rare_percent) {
             // As in real clusters, the last records of a quiet partition then wait for long.
             self.tier_interval = Some(Duration::from_secs(20));
             self.object_bytes = 2 << 20;

@@ -56,7 +56,10 @@ async fn try_read(world: &World, client: &Client, topic: &str) -> Result<Vec<Rea
         values.insert(record.offset.get(), record.value.unwrap_or_default());
     }
     if world.plan.serves_kafka() {
-        for (partition, native) in (0..).zip(&readings) {
+        // A response joins objects of the tier only if an earlier read has cached them.
+        let once = (0..).zip(&readings);
+        let again = once.clone().filter(|_| world.has_tier());
+        for (partition, native) in once.chain(again) {
             let offsets = native.offsets.clone();
             let values = read_like_kafka(world, (topic, partition), offsets.clone()).await;
             let values = values.ok_or("a Kafka client could not fetch")?.into_iter().collect();

@@ -15,6 +15,9 @@ use super::{
     names, number_of, pairs, some, used_bytes,
 };
 
+/// The error that all clocks share, as with a wrong time zone. It is below the default retention.
+const COMMON_SKEW_MS: i64 = 2 * 3_600_000;
+
 impl Injector {
     pub(super) fn start(&mut self, sim: &mut Sim<'_>, episode: Episode) {
         match episode.kind {
@@ -57,6 +60,19 @@ impl Injector {
             FaultKind::StoreThrottled => self.throttle_store(sim, episode),
             FaultKind::WrongStore => self.mistake_store(sim, episode),
             FaultKind::CatalogDenied => self.deny_catalogs(sim, episode),
+        }
+    }
+
+    /// Sets all clocks ahead, or fills all disks.
+    pub(super) fn start_everywhere(&mut self, sim: &Sim<'_>, episode: Episode) {
+        for node in self.nodes.clone() {
+            if episode.kind == FaultKind::Clock {
+                node.set_skew_ms(COMMON_SKEW_MS);
+                self.began(sim, episode, &[Rc::clone(&node)], Undo::Clock(node));
+            } else {
+                let room = self.rng.of(0..=DISK_RESERVE_BYTES / 2);
+                self.fill_disk(sim, episode, node, room);
+            }
         }
     }
 
@@ -197,6 +213,10 @@ impl Injector {
         // Either leave less space than the node reserves, which it notices in time, or so little
         // that the next writes fail.
         let room = self.rng.pick(&[DISK_RESERVE_BYTES / 2, 16 << 10, 0]);
+        self.fill_disk(sim, episode, node, room);
+    }
+
+    fn fill_disk(&mut self, sim: &Sim<'_>, episode: Episode, node: Rc<Node>, room: u64) {
         node.disk_fails_until.update(|end| end.max(Some(sim.elapsed() + episode.lasts)));
         node.disk.set_capacity(Some(used_bytes(&node.disk) + room));
         self.began(sim, episode, &[Rc::clone(&node)], Undo::Capacity(node));

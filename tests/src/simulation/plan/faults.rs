@@ -103,9 +103,30 @@ impl Plan {
             self.add_sickness(rng, kind);
         }
         self.episodes.sort_by_key(|episode| episode.at);
-        if self.tier_interval.is_some() && rng.percent(60) {
+        if self.tier_interval.is_some() && (rng.percent(60) || self.has(Load::Transactions)) {
             self.lost_at = Some(self.share_of_faults(rng.of(50..=99)));
         }
+        if *preset == Preset::default() {
+            self.common_fault = self.draw_common_fault();
+        }
+    }
+
+    /// Nodes share their source of time, and equal disks fill up together.
+    fn draw_common_fault(&self) -> Option<Episode> {
+        let rng = Rng::new(self.seed, 11);
+        // The checks of the other loads rely on the time of the majority.
+        let timeless = [Load::Records, Load::Kafka, Load::Bulk, Load::Group];
+        let kind = if self.loads.iter().all(|it| timeless.contains(it)) && rng.percent(40) {
+            FaultKind::Clock
+        } else if rng.percent(30) {
+            FaultKind::DiskFull
+        } else {
+            return None;
+        };
+        let lasts = Duration::from_millis(rng.of(4_000..=9_000));
+        let at = self.faults_for.saturating_sub(lasts);
+        let is_free = self.sickness.is_none_or(|it| it.episode.at + it.episode.lasts < at);
+        is_free.then_some(Episode { at, lasts, kind })
     }
 
     fn share_of_faults(&self, percent: u64) -> Duration {

@@ -119,6 +119,10 @@ impl Plan {
             if self.has_sole_replicas {
                 transfers.replication = 1;
             }
+            if transfers.is_tiered() {
+                // This load writes too little to exceed a larger local retention.
+                transfers = transfers.with(ConfigKey::LocalRetentionBytes, 10_000);
+            }
             let balances = TopicPlan::new(BALANCES, 1)
                 .with(ConfigKey::CleanupPolicy, "compact")
                 .with(ConfigKey::MaxCompactionLagMs, rng.pick(&[1, 1, 3_000]))

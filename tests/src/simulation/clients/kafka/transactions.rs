@@ -21,7 +21,7 @@ use crate::simulation::load::Load;
 use crate::simulation::plan::{TRANSFER_PARTITIONS as PARTITIONS, TRANSFERS as TOPIC};
 use crate::simulation::world::World;
 
-const WRITERS: u64 = 3;
+const WRITERS: u64 = 6;
 
 /// Whether each transaction was committed, if its producer knows. The number of a transaction modulo
 /// [`WRITERS`] is its producer.

@@ -29,6 +29,7 @@ pub(super) struct Writer<'a> {
     session: Session<'a>,
     rng: Rng,
     next_number: u64,
+    commit_percent: u64,
 }
 
 impl<'a> Writer<'a> {
@@ -45,6 +46,7 @@ impl<'a> Writer<'a> {
             session: Session::new(world, number, number > 0),
             rng: Rng::new(world.plan.seed, 430 + number),
             next_number: number,
+            commit_percent: Rng::new(world.plan.seed, 440 + number).pick(&[25, 50, 75]),
         }
     }
 
@@ -102,9 +104,10 @@ impl<'a> Writer<'a> {
         match self.rng.of(0..=49) {
             0 => tokio::time::sleep(Duration::from_millis(self.rng.of(5_500..=7_500))).await,
             1..=3 => return None,
-            _ => {}
+            // Open transactions overlap, so that segments and objects end within them.
+            _ => tokio::time::sleep(Duration::from_millis(self.rng.of(0..=600))).await,
         }
-        let commits = self.rng.percent(75);
+        let commits = self.rng.percent(self.commit_percent);
         if commits {
             self.verdicts.borrow_mut().insert(number, None);
         }
