@@ -427,7 +427,10 @@ impl Replica {
 
     /// Converts a log error for openraft. Stops the node if the log cannot be written any more.
     pub(crate) fn io_error(&self, error: LogError) -> io::Error {
-        if matches!(error, LogError::Poisoned | LogError::Io { .. }) {
+        // Raft's readers outlast its shutdown, and may find that the replica's files are removed.
+        let is_removed = self.is_closing.load(Ordering::Relaxed)
+            && matches!(&error, LogError::Io { source, .. } if source.kind() == io::ErrorKind::NotFound);
+        if matches!(error, LogError::Poisoned | LogError::Io { .. }) && !is_removed {
             let group = self.group;
             self.fail_stop.fail_after(&format!("the log of {group} cannot be written"), &error);
         }

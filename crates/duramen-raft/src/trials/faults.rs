@@ -187,6 +187,24 @@ fn shutdown_before_a_pending_sync_is_not_a_failure() {
 }
 
 #[test]
+fn late_read_of_a_removed_replica_does_not_stop_the_node() {
+    let mut cluster = Cluster::of_three(64);
+    let node = cluster.followers(PARTITION)[0];
+    duramen_env::Disk::file_pool(&cluster.node(node).disk).set_limit(0);
+    cluster.write(300);
+    cluster.check(&[1, 2, 3]);
+    let replica = std::sync::Arc::clone(&cluster.group(node, PARTITION).replica);
+    let read = cluster.call(node, move |host| async move {
+        host.remove_replica(PARTITION, replica.id).await.unwrap();
+        let mut reader = crate::store::LogStore::new(replica);
+        openraft::RaftLogReader::limited_get_log_entries(&mut reader, 0, 1).await.map(drop)
+    });
+    assert!(read.unwrap_err().to_string().contains("could not open a segment"));
+    cluster.pass(Duration::from_secs(1));
+    assert_eq!(cluster.node(node).stop_reason(), None);
+}
+
+#[test]
 fn node_stops_when_the_removal_of_a_vote_cannot_be_synced() {
     let mut cluster = Cluster::of_three(64);
     cluster.write(5);
