@@ -164,7 +164,7 @@ pub fn run(size: &Size) -> std::io::Result<(Figures, Vec<Finding>)> {
     let mut by_bug = serde_json::Map::new();
     let mut caught = 0;
     for bug in &size.bugs {
-        let search = search(*bug, size)?;
+        let search = search(*bug, size, &mut findings)?;
         let median = search.counts.get(search.counts.len() / 2).copied();
         if let Some(from) = search.missed {
             let (name, seeds, detector) = (bug.name(), size.seeds, Detector::of(*bug).name());
@@ -194,21 +194,25 @@ pub fn run(size: &Size) -> std::io::Result<(Figures, Vec<Finding>)> {
     Ok((figures, findings))
 }
 
-fn search(bug: Planted, size: &Size) -> std::io::Result<Search> {
+fn search(bug: Planted, size: &Size, findings: &mut Vec<Finding>) -> std::io::Result<Search> {
     let mut search = Search { counts: Vec::new(), missed: None, symptom: String::new() };
     for start in 0..size.starts {
         let first = size.from + start * size.seeds;
         let mut found = None;
         for seed in first..first + size.seeds {
             let output = detect(Detector::of(bug), seed, Some(bug))?;
-            // A seed that also fails without the bug has found something else.
-            if !output.status.success() && detect(Detector::of(bug), seed, None)?.status.success() {
-                found = Some(seed - first + 1);
-                if search.symptom.is_empty() {
-                    search.symptom = symptom(&output);
-                }
-                break;
+            if output.status.success() {
+                continue;
             }
+            if let Some(finding) = run_without_bug(Detector::of(bug), seed)? {
+                findings.push(finding);
+                continue;
+            }
+            found = Some(seed - first + 1);
+            if search.symptom.is_empty() {
+                search.symptom = symptom(&output);
+            }
+            break;
         }
         match found {
             Some(count) => search.counts.push(count),
@@ -226,16 +230,20 @@ fn control(size: &Size) -> std::io::Result<Vec<Finding>> {
     for detector in detectors {
         for start in 0..size.starts {
             let seed = size.from + start * size.seeds;
-            let output = detect(detector, seed, None)?;
-            if !output.status.success() {
-                findings.push(Finding {
-                    what: format!("without a bug: {}", symptom(&output)),
-                    repeat: detector.repeat(seed),
-                });
-            }
+            findings.extend(run_without_bug(detector, seed)?);
         }
     }
     Ok(findings)
+}
+
+/// Returns the failure of a seed that has found something else than a planted bug.
+fn run_without_bug(detector: Detector, seed: u64) -> std::io::Result<Option<Finding>> {
+    let output = detect(detector, seed, None)?;
+    if output.status.success() {
+        return Ok(None);
+    }
+    let what = format!("without a bug: {}", symptom(&output));
+    Ok(Some(Finding { what, repeat: detector.repeat(seed) }))
 }
 
 /// Runs one seed. The detectors are in the same directory as this program.

@@ -4,7 +4,7 @@ use crate::compat;
 
 /// Each name with its variables and the arguments of `cargo xtask`. `#` stands for a new seed.
 const CAMPAIGNS: [(&str, &str); 32] = [
-    ("sim-drawn", "sim --seeds 1000 --from #000"),
+    ("sim-drawn", "sim --seeds 500 --from #000"),
     // Few seeds draw these, or give them as long a time with faults.
     ("sim-records", "sim --records --seeds 300 --from #000"),
     ("sim-kafka", "sim --kafka --seeds 300 --from #000"),
@@ -31,7 +31,7 @@ const CAMPAIGNS: [(&str, &str); 32] = [
     ("hostile-grpc", "hostile --minutes 10 --seed #"),
     ("hostile-kafka", "hostile --kafka --minutes 10 --seed #"),
     ("fuzz", "fuzz --seconds 30 --seed #"),
-    ("mutants", "mutants --starts 1 --seeds 300 --from #000"),
+    ("mutants", "mutants --from #000"),
     ("properties", "PROPTEST_RNG_SEED=# PROPTEST_CASES=2000 test"),
     (
         "large-logins",

@@ -19,10 +19,10 @@ pub(crate) struct Arguments {
     #[arg(long = "bug", value_parser = parse_bug)]
     bugs: Vec<Planted>,
     /// Number of starting points per bug. The result is their median.
-    #[arg(long, default_value_t = 5)]
+    #[arg(long, default_value_t = 1)]
     starts: u64,
     /// Maximum number of seeds from each starting point. After them, the bug counts as missed.
-    #[arg(long, default_value_t = 40)]
+    #[arg(long, default_value_t = 1_000)]
     seeds: u64,
     /// The first seed.
     #[arg(long, default_value_t = 1)]
