@@ -164,3 +164,12 @@ fn earlier_release_is_upgraded_under_load_and_faults() {
 fn queues_of_the_clouds_and_drawn_settings_keep_their_rules() {
     reach(1, &["--clouds", "--settings"], &[Rare::ElectionWaits]);
 }
+
+#[test]
+#[ignore = "long"]
+fn sweep_fails_without_the_fault_that_it_was_asked_for() {
+    let arguments = "sweep --seeds 1 --group --faults store-down".split(' ');
+    let output = Command::new(env!("CARGO_BIN_EXE_duramen-sim")).args(arguments).output().unwrap();
+    assert!(!output.status.success());
+    assert!(format!("{output:?}").contains("store-down had no effect"), "{output:?}");
+}

@@ -44,7 +44,7 @@ struct Run {
     /// The seed.
     seed: u64,
     /// Only print what the seed draws.
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["json", "trace"])]
     plan: bool,
     /// Print every event.
     #[arg(long)]
@@ -61,7 +61,7 @@ struct Run {
 #[derive(Args)]
 struct SweepArguments {
     /// Number of seeds.
-    #[arg(long, default_value_t = 100)]
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: u64,
     /// The first seed.
     #[arg(long, default_value_t = 1)]
@@ -153,7 +153,7 @@ fn run(arguments: &Run, preset: &Preset) -> Result<ExitCode, String> {
     }
     let mut json = outcome.to_json();
     json["cpu_ms"] = cpu_ms().into();
-    if arguments.json || !arguments.trace {
+    if arguments.json || !arguments.trace || outcome.trace.is_empty() {
         print(&if arguments.json { json.to_string() } else { format!("{json:#}") })?;
     }
     for finding in &outcome.findings {

@@ -87,6 +87,7 @@ pub fn sweep(sweep: &Sweep) -> std::io::Result<(Figures, Vec<Finding>)> {
             }
         }
         sum.require_branches(sweep);
+        sum.require_faults(sweep);
         sum
     });
     let wall = duramen_env::Clock::monotonic(&started);
@@ -136,6 +137,17 @@ impl Sum {
         };
         progress(format_args!("FAILED: {}", finding.what));
         self.findings.push(finding);
+    }
+
+    fn require_faults(&mut self, sweep: &Sweep) {
+        for kind in sweep.preset.faults.iter().flatten() {
+            if self.faults.of(*kind).effective == 0 {
+                self.findings.push(Finding {
+                    what: format!("the fault {} had no effect in any seed", kind.name()),
+                    repeat: sweep.repeat(sweep.seeds, sweep.from),
+                });
+            }
+        }
     }
 
     /// Adds the results of a run. Returns its findings.
