@@ -162,7 +162,19 @@ fn earlier_release_is_upgraded_under_load_and_faults() {
 #[test]
 #[ignore = "long"]
 fn queues_of_the_clouds_and_drawn_settings_keep_their_rules() {
-    reach(1, &["--clouds", "--settings"], &[Rare::ElectionWaits]);
+    let trace = simulate(2, &["--clouds", "--settings", "--trace"]);
+    for queue in ["sqs.fifo", "pubsub", "azure"] {
+        assert!(trace.contains(&format!(" {queue} has hidden")), "{queue}");
+    }
+}
+
+#[test]
+#[ignore = "long"]
+fn records_of_every_origin_need_their_authors_permission() {
+    let events = reach(1, &["--rights"], &[Rare::ElectionWaits]);
+    for origin in ["writes", "outputs", "forwards", "copies", "dead_letters"] {
+        assert!(events[format!("guarded_{origin}")].as_u64() > Some(0), "{origin}: {events}");
+    }
 }
 
 #[test]
