@@ -102,13 +102,27 @@ impl Plan {
         if let Some(kind) = sickness {
             self.add_sickness(rng, kind);
         }
-        self.episodes.sort_by_key(|episode| episode.at);
         if self.tier_interval.is_some() && (rng.percent(60) || self.has(Load::Transactions)) {
             self.lost_at = Some(self.share_of_faults(rng.of(50..=99)));
         }
         if *preset == Preset::default() {
             self.common_fault = self.draw_common_fault();
+            if self.lost_at.is_some() && sickness.is_none() && rng.percent(40) {
+                // The catalog is then old, and retention has deleted some of its objects.
+                let at = self.share_of_faults(rng.of(20..=40));
+                self.episodes.push(Episode {
+                    at,
+                    lasts: self.faults_for,
+                    kind: FaultKind::CatalogDenied,
+                });
+                self.lost_at = Some(self.share_of_faults(99));
+            }
         }
+        if let Some(common) = self.common_fault {
+            // Their end would also end the common fault on their node.
+            self.episodes.retain(|it| it.kind != common.kind || it.at + it.lasts < common.at);
+        }
+        self.episodes.sort_by_key(|episode| episode.at);
     }
 
     /// Nodes share their source of time, and equal disks fill up together.
