@@ -198,6 +198,9 @@ pub(super) fn check_totals(world: &World, nodes: &[Rc<Node>]) {
 
 /// Compares the memory that the ended processes have held with their budget.
 pub(super) fn check_memory(world: &World, nodes: &[Rc<Node>]) {
+    if !world.is_violated() && nodes.iter().all(|node| node.held_bytes_max.get() == 0) {
+        world.violated("cost: the program lacks the allocator that counts memory".to_owned());
+    }
     let plan = &world.plan;
     // The plan sets the sizes of the journal and of the tier's cache apart from the budget.
     let mut bound = plan.scale.size(plan.memory.bytes()) as u64 + plan.journal_bytes;

@@ -146,6 +146,7 @@ pub(super) fn run(
             }
         }
     }
+    nodes.iter().for_each(|node| node.kill(sim));
     Ok(())
 }
 
