@@ -187,21 +187,21 @@ fn shutdown_before_a_pending_sync_is_not_a_failure() {
 }
 
 #[test]
-fn late_read_of_a_removed_replica_does_not_stop_the_node() {
-    let mut cluster = Cluster::of_three(64);
-    let node = cluster.followers(PARTITION)[0];
-    duramen_env::Disk::file_pool(&cluster.node(node).disk).set_limit(0);
-    cluster.write(300);
-    cluster.check(&[1, 2, 3]);
-    let replica = std::sync::Arc::clone(&cluster.group(node, PARTITION).replica);
-    let read = cluster.call(node, move |host| async move {
-        host.remove_replica(PARTITION, replica.id).await.unwrap();
-        let mut reader = crate::store::LogStore::new(replica);
-        openraft::RaftLogReader::limited_get_log_entries(&mut reader, 0, 1).await.map(drop)
-    });
-    assert!(read.unwrap_err().to_string().contains("could not open a segment"));
-    cluster.pass(Duration::from_secs(1));
-    assert_eq!(cluster.node(node).stop_reason(), None);
+fn missing_segment_stops_the_node_unless_its_replica_was_removed() {
+    for is_removed in [true, false] {
+        let mut cluster = Cluster::of_three(64);
+        let node = cluster.followers(PARTITION)[0];
+        let replica = std::sync::Arc::clone(&cluster.group(node, PARTITION).replica);
+        if is_removed {
+            let id = replica.id;
+            cluster.call(node, move |host| async move {
+                host.remove_replica(PARTITION, id).await.unwrap()
+            });
+        }
+        let source = std::io::ErrorKind::NotFound.into();
+        drop(replica.io_error(duramen_log::LogError::Io { action: "open a segment", source }));
+        assert_eq!(replica.fail_stop.reason().is_none(), is_removed);
+    }
 }
 
 #[test]
