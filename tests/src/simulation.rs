@@ -49,7 +49,7 @@ use plan::Plan;
 use world::{Phase, World};
 
 pub use fault::{Count, FaultKind, Tally};
-pub use heap::CountingAllocator;
+pub use heap::count_heap;
 pub use injector::Losses;
 pub use load::{Load, Preset};
 pub use outcome::{Outcome, RunFigures};

@@ -1,5 +1,6 @@
 //! Runs simulated clusters: one seed, or many seeds in separate processes.
 
+use std::alloc::{GlobalAlloc, Layout};
 use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -10,7 +11,8 @@ use clap::{
 };
 use duramen_tests::campaign;
 use duramen_tests::guard;
-use duramen_tests::simulation::{self, CountingAllocator, FaultKind, Load, Preset, Sweep};
+use duramen_tests::simulation::{self, FaultKind, Load, Preset, Sweep, count_heap};
+use mimalloc::MiMalloc;
 use rustix::process::{Resource, Rlimit};
 use rustix::time::ClockId;
 
@@ -213,4 +215,39 @@ fn sweep(arguments: &SweepArguments, preset: Preset) -> Result<ExitCode, String>
     };
     let (figures, findings) = simulation::sweep(&sweep).map_err(|error| error.to_string())?;
     Ok(campaign::finish(&figures, &findings, arguments.json))
+}
+
+/// Reports to the check of memory.
+struct CountingAllocator;
+
+#[expect(unsafe_code, reason = "an allocator handles raw memory")]
+// SAFETY: every call is passed on unchanged.
+unsafe impl GlobalAlloc for CountingAllocator {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        count_heap(0, layout.size());
+        // SAFETY: both functions have the same contract.
+        unsafe { MiMalloc.alloc(layout) }
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        count_heap(0, layout.size());
+        // SAFETY: both functions have the same contract.
+        unsafe { MiMalloc.alloc_zeroed(layout) }
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        count_heap(layout.size(), 0);
+        // SAFETY: both functions have the same contract.
+        unsafe { MiMalloc.dealloc(block, layout) }
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
+        count_heap(layout.size(), bytes);
+        // SAFETY: both functions have the same contract.
+        unsafe { MiMalloc.realloc(block, layout, bytes) }
+    }
 }
