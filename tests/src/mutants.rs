@@ -12,7 +12,7 @@ use duramen_env::planted::Planted;
 use serde_json::{Value, json};
 
 use crate::campaign::{Figures, Finding, progress};
-use crate::simulation::Load;
+use crate::simulation::{Load, may_show};
 
 /// A program that detects bugs with one seed at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -200,6 +200,9 @@ fn search(bug: Planted, size: &Size, findings: &mut Vec<Finding>) -> std::io::Re
         let first = size.from + start * size.seeds;
         let mut found = None;
         for seed in first..first + size.seeds {
+            if Detector::of(bug) == Detector::Simulation(None) && !may_show(seed, bug) {
+                continue;
+            }
             let output = detect(Detector::of(bug), seed, Some(bug))?;
             if output.status.success() {
                 continue;

@@ -14,6 +14,7 @@ mod clients;
 mod clouds;
 mod cost;
 mod dumps;
+mod exposure;
 mod fault;
 mod group_book;
 mod heap;
@@ -48,6 +49,7 @@ use node::Node;
 use plan::Plan;
 use world::{Phase, World};
 
+pub(crate) use exposure::may_show;
 pub use fault::{Count, FaultKind, Tally};
 pub use heap::count_heap;
 pub use injector::Losses;
