@@ -71,6 +71,9 @@ struct SweepArguments {
     /// Number of parallel processes [default: number of cores].
     #[arg(long)]
     jobs: Option<usize>,
+    /// Stop at the first seed that fails.
+    #[arg(long)]
+    stop: bool,
     /// Print the results as one JSON object.
     #[arg(long)]
     json: bool,
@@ -212,6 +215,7 @@ fn sweep(arguments: &SweepArguments, preset: Preset) -> Result<ExitCode, String>
         from: arguments.from,
         preset,
         jobs: arguments.jobs.unwrap_or_else(cores),
+        stop: arguments.stop,
     };
     let (figures, findings) = simulation::sweep(&sweep).map_err(|error| error.to_string())?;
     Ok(campaign::finish(&figures, &findings, arguments.json))

@@ -38,6 +38,8 @@ pub struct Sweep {
     pub preset: Preset,
     /// Number of parallel processes.
     pub jobs: usize,
+    /// Whether the first failed seed ends the sweep.
+    pub stop: bool,
 }
 
 impl Sweep {
@@ -65,7 +67,7 @@ struct Sum {
     findings: Vec<Finding>,
 }
 
-/// Runs all seeds, even if some of them fail.
+/// Runs the seeds.
 ///
 /// # Errors
 /// The runtime for the processes cannot be created.
@@ -81,6 +83,9 @@ pub fn sweep(sweep: &Sweep) -> std::io::Result<(Figures, Vec<Finding>)> {
         let mut sum = Sum::default();
         while let Some((seed, ran)) = runs.next().await {
             sum.add(sweep, seed, ran);
+            if sweep.stop && !sum.findings.is_empty() {
+                return sum;
+            }
             if sum.run.is_multiple_of(SHOW_EVERY) {
                 let (run, failed) = (sum.run, sum.run - sum.passed);
                 progress(format_args!("{run} of {} seeds, {failed} failed", sweep.seeds));
@@ -233,5 +238,20 @@ impl Sum {
         figures.set("cpu_s", cpu_s).set("seeds_per_cpu_hour", per_hour);
         figures.set("wall_s", wall.as_secs());
         figures
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn first_failure_ends_the_sweep_only_on_request() {
+        for (stop, failures) in [(false, 3), (true, 1)] {
+            let program = PathBuf::from("false");
+            let options =
+                Sweep { program, seeds: 3, from: 1, preset: Preset::default(), jobs: 1, stop };
+            assert_eq!(sweep(&options).unwrap().1.len(), failures);
+        }
     }
 }

@@ -4,17 +4,17 @@ use crate::compat;
 
 /// Each name with its variables and the arguments of `cargo xtask`. `#` stands for a new seed.
 const CAMPAIGNS: [(&str, &str); 32] = [
-    ("sim-drawn", "sim --seeds 500 --from #000"),
+    ("sim-drawn", "sim --stop --seeds 500 --from #000"),
     // Few seeds draw these, or give them as long a time with faults.
-    ("sim-records", "sim --records --seeds 300 --from #000"),
-    ("sim-kafka", "sim --kafka --seeds 300 --from #000"),
-    ("sim-queue", "sim --queue --seeds 300 --from #000"),
-    ("sim-group", "sim --group --seeds 300 --from #000"),
-    ("sim-transactions", "sim --transactions --seeds 300 --from #000"),
-    ("sim-amqp", "sim --amqp --seeds 300 --from #000"),
-    ("sim-servicebus", "sim --servicebus --seeds 300 --from #000"),
-    ("sim-different-nodes", "sim --different-nodes --seeds 300 --from #000"),
-    ("sim-mixed", "sim --mixed --seeds 300 --from #000"),
+    ("sim-records", "sim --stop --records --seeds 300 --from #000"),
+    ("sim-kafka", "sim --stop --kafka --seeds 300 --from #000"),
+    ("sim-queue", "sim --stop --queue --seeds 300 --from #000"),
+    ("sim-group", "sim --stop --group --seeds 300 --from #000"),
+    ("sim-transactions", "sim --stop --transactions --seeds 300 --from #000"),
+    ("sim-amqp", "sim --stop --amqp --seeds 300 --from #000"),
+    ("sim-servicebus", "sim --stop --servicebus --seeds 300 --from #000"),
+    ("sim-different-nodes", "sim --stop --different-nodes --seeds 300 --from #000"),
+    ("sim-mixed", "sim --stop --mixed --seeds 300 --from #000"),
     ("crashpoints", "crashpoints --traces 2 --from #"),
     ("corrupt", "corrupt --files 20000 --from #"),
     ("chaos", "chaos --rounds 180 --seed #"),
