@@ -31,7 +31,7 @@ use duramen_command::{output, values};
 
 pub use self::catalog::{CatalogState, update_catalogs};
 pub(crate) use self::check::verify;
-pub use self::memory::{BackupError, MemoryArchive, SavedRange};
+pub use self::memory::{BackupError, MemoryArchive, SavedRange, Staleness};
 use self::progress::Progress;
 use self::save::Scope;
 use crate::archive::Archive;

@@ -14,7 +14,7 @@ mod verify;
 pub use backup::BackupArgs;
 pub use backup::RestoreArgs;
 pub use backup::{
-    BackupError, CatalogState, MemoryArchive, RestoreOptions, SaveOptions, SavedRange,
+    BackupError, CatalogState, MemoryArchive, RestoreOptions, SaveOptions, SavedRange, Staleness,
     update_catalogs,
 };
 pub use dump::DumpArgs;

@@ -84,21 +84,14 @@ fn has_catalog(objects: &BTreeMap<String, Bytes>) -> bool {
     newest_manifest(objects).is_some()
 }
 
-fn newest_manifest(objects: &BTreeMap<String, Bytes>) -> Option<(u32, &Bytes)> {
-    objects.iter().rev().find_map(|(name, content)| {
-        Some((name.split_once("/catalog/manifests/")?.1.parse().ok()?, content))
-    })
-}
-
-/// Whether the newest catalog admits that it has a stale partition.
-fn is_stale(objects: &BTreeMap<String, Bytes>) -> bool {
-    newest_manifest(objects).is_some_and(|it| String::from_utf8_lossy(it.1).contains("\"stale\":"))
+fn newest_manifest(objects: &BTreeMap<String, Bytes>) -> Option<u32> {
+    objects.keys().rev().find_map(|name| name.split_once("/catalog/manifests/")?.1.parse().ok())
 }
 
 /// Records which catalog is the newest. Must be called regularly.
 pub(super) fn watch_catalogs(world: &World) {
     if world.plan.lost_at.is_some() {
-        let newest = newest_manifest(&world.store.objects()).map_or(0, |it| it.0);
+        let newest = newest_manifest(&world.store.objects()).unwrap_or(0);
         world.timeline.borrow_mut().catalogs.push((world.now(), newest));
     }
 }
@@ -160,7 +153,6 @@ async fn inherit(
     let archive =
         MemoryArchive::catalogs(&tier_options(&store), legacy.cluster.ok_or("no cluster")?);
     let number = archive.newest().await?;
-    let is_stale = is_stale(&store.objects());
     let client = &connect(world, 800).await.ok_or("no node has answered")?;
     while client.admin().describe_cluster().await.map_or(0, |it| it.nodes.len() as u64)
         < world.members.get()
@@ -178,8 +170,12 @@ async fn inherit(
     let writing = timeline.writing_of(number);
     world.note(format_args!("catalog {number} of {writing:?} is restored: {saved:?}"));
     let cluster = Restored { world, client, legacy, timeline, saved, writing };
-    if !is_stale {
+    let staleness = archive.staleness(number).await?;
+    if !staleness.has_stale_partitions {
         cluster.check_ends()?;
+        if !staleness.has_stale_groups {
+            cluster.check_commits()?;
+        }
     }
     let queues = cluster.queues().await?;
     let mut restored = Vec::new();

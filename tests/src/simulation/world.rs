@@ -310,6 +310,12 @@ impl World {
         self.timeline.borrow_mut().add(self.now(), event, topic, partition.get(), offset);
     }
 
+    /// Records an accepted commit of a group that never goes back.
+    pub(super) fn committed(&self, group: &str, topic: &str, partition: PartitionId, offset: u64) {
+        let event = Event::Committed(group.to_owned());
+        self.timeline.borrow_mut().add(self.now(), event, topic, partition.get(), offset);
+    }
+
     /// Records the messages of a call that began at `asked`.
     pub(super) fn leased(&self, queue: &str, asked: Duration, messages: &[Message]) {
         let mut timeline = self.timeline.borrow_mut();

@@ -33,6 +33,15 @@ pub struct SavedRange {
     pub groups: BTreeMap<String, u64>,
 }
 
+/// What a backup admits to have taken from an earlier one.
+#[derive(Clone, Copy, Debug)]
+pub struct Staleness {
+    /// Whether a partition has not answered.
+    pub has_stale_partitions: bool,
+    /// Whether a coordinator of groups has not answered.
+    pub has_stale_groups: bool,
+}
+
 /// The message with which the command would fail.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
@@ -112,6 +121,18 @@ impl MemoryArchive {
             groups: saved.groups.iter().map(|(name, it)| (name.clone(), it.0)).collect(),
         });
         Ok(ranges.collect())
+    }
+
+    /// Tells which parts of a backup are older than the backup.
+    ///
+    /// # Errors
+    /// Its manifest cannot be read.
+    pub async fn staleness(&self, number: u32) -> Result<Staleness, BackupError> {
+        let manifest = self.0.read_manifest(number).await.map_err(failed)?;
+        Ok(Staleness {
+            has_stale_partitions: manifest.partitions().any(|(.., saved)| saved.stale.is_some()),
+            has_stale_groups: manifest.stale_groups.is_some(),
+        })
     }
 }
 

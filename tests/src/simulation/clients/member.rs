@@ -126,6 +126,9 @@ impl Reader {
         };
         for CommitOutcome { partition, offset, result } in outcomes {
             let Some(key) = self.world.key(0, partition.partition) else { continue };
+            if result.is_ok() {
+                self.world.committed(GROUP, &partition.topic, partition.partition, offset.get());
+            }
             let answer = match result {
                 Ok(()) => CommitAnswer::Accepted,
                 Err(_) => CommitAnswer::Refused,

@@ -35,6 +35,22 @@ impl Restored<'_> {
         Ok(all)
     }
 
+    /// Checks that the catalog has the commits that were accepted before it began.
+    pub(super) fn check_commits(&self) -> Result<(), String> {
+        for SavedRange { topic, partition, groups, .. } in &self.saved {
+            let commits = self.timeline.commits_before(self.writing.start, topic, *partition);
+            for (group, offset) in commits {
+                if groups.get(group) < Some(&offset) {
+                    return Err(format!(
+                        "the catalog lacks the commit of {group} at {topic}-{partition}/{offset}"
+                    ));
+                }
+                self.world.group.count("saved_commits");
+            }
+        }
+        Ok(())
+    }
+
     /// Checks that each group has its saved offset, and is ahead of neither its records nor its work.
     pub(super) fn check_offsets(
         &self,

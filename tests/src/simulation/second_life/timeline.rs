@@ -12,6 +12,8 @@ pub(in crate::simulation) enum Event {
     Acknowledged,
     /// This group may commit the offset from now on.
     Reached(String),
+    /// A commit of this group was accepted. The group never goes back.
+    Committed(String),
     /// This queue has leased the message at that time or later.
     Leased(String),
 }
@@ -48,6 +50,25 @@ impl Timeline {
     /// Returns the times and offsets of an event.
     pub(super) fn of(&self, event: Event, topic: &str, partition: u32) -> &[(Duration, u64)] {
         self.offsets.get(&(event, topic.to_owned(), partition)).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the highest offset that each group had committed in a partition before a time.
+    pub(super) fn commits_before(
+        &self,
+        time: Duration,
+        topic: &str,
+        partition: u32,
+    ) -> BTreeMap<&str, u64> {
+        let mut commits = BTreeMap::new();
+        for ((event, name, number), all) in &self.offsets {
+            if let Event::Committed(group) = event
+                && (name.as_str(), *number) == (topic, partition)
+                && let Some(offset) = all.iter().filter(|it| it.0 < time).map(|it| it.1).max()
+            {
+                commits.insert(group.as_str(), offset);
+            }
+        }
+        commits
     }
 
     /// Returns the queues that have leased messages both before and after a time.
