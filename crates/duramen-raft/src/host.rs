@@ -272,7 +272,7 @@ impl RaftHost {
     /// Compares this node's clock with those of the other nodes that can be reached. `nodes` is the
     /// number of nodes in the cluster, or 0 if it is not known yet.
     pub async fn compare_clocks(&self, nodes: usize) -> Clocks {
-        let reachable = self.links.levels().len();
+        let reachable = self.links.reachable_count();
         let clocks = self.links.clocks().await;
         let compared = self.time.compare(self.local.node, clocks, nodes);
         self.time.note_asked(reachable);

@@ -78,7 +78,7 @@ impl RaftGroup {
         }
         // A wrong append time would stay in the log, and delay messages or let duplicates pass.
         if self.id() != GroupId::Metadata
-            && self.replica.time.awaits_more_clocks(self.links.levels().len())
+            && self.replica.time.awaits_more_clocks(self.links.reachable_count())
         {
             due = due.max(Instant::now() + limits::SUCCESSOR_DELAY);
         }

@@ -219,6 +219,11 @@ impl Links {
         peers.iter().filter_map(|(node, peer)| Some((*node, peer.urgent.level()?))).collect()
     }
 
+    /// The number of other nodes with an urgent link that is up.
+    pub(crate) fn reachable_count(&self) -> usize {
+        self.lock().values().filter(|peer| peer.urgent.level().is_some()).count()
+    }
+
     /// The newest feature level that a node supports; `None` if the urgent link to it is down.
     pub(crate) fn level(&self, node: NodeId) -> Option<FeatureLevel> {
         if node == self.local.node {
