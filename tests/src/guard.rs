@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Once;
 
-use duramen_env::planted::{Planted, is_planted};
+use duramen_env::planted::is_planted;
 
 use crate::campaign::progress;
 
@@ -45,7 +45,7 @@ fn install() {
 /// # Errors
 /// The bug does not exist, or this build has no deliberate bugs.
 pub fn plant(name: &str) -> Result<(), String> {
-    let Some(bug) = Planted::parse(name) else { return Err(format!("unknown bug {name:?}")) };
+    let bug = crate::mutants::parse_bug(name)?;
     plant_bug(bug);
     if is_planted(bug) { Ok(()) } else { Err("this build has no deliberate bugs".into()) }
 }
@@ -54,4 +54,4 @@ pub fn plant(name: &str) -> Result<(), String> {
 use duramen_env::planted::plant as plant_bug;
 
 #[cfg(not(feature = "planted"))]
-fn plant_bug(_: Planted) {}
+fn plant_bug(_: duramen_env::planted::Planted) {}

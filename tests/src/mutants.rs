@@ -154,6 +154,15 @@ struct Search {
     symptom: String,
 }
 
+/// Returns the bug with this name.
+///
+/// # Errors
+/// No bug has the name. The text lists all names.
+pub fn parse_bug(name: &str) -> Result<Planted, String> {
+    let names = Planted::ALL.map(Planted::name).join(", ");
+    Planted::parse(name).ok_or_else(|| format!("unknown bug {name:?}, must be one of {names}"))
+}
+
 /// Runs the detector for every bug.
 ///
 /// # Errors

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use duramen_env::planted::Planted;
 use duramen_tests::campaign::{finish, progress};
-use duramen_tests::mutants::{Size, run};
+use duramen_tests::mutants::{Size, parse_bug, run};
 
 /// Enables deliberate bugs one after the other and counts the seeds until each one is detected.
 ///
@@ -30,11 +30,6 @@ pub(crate) struct Arguments {
     /// Print the results as one JSON object.
     #[arg(long)]
     json: bool,
-}
-
-fn parse_bug(name: &str) -> Result<Planted, String> {
-    let names: Vec<_> = Planted::ALL.iter().map(|bug| bug.name()).collect();
-    Planted::parse(name).ok_or_else(|| format!("unknown bug, must be one of {}", names.join(", ")))
 }
 
 pub(crate) fn start(arguments: Arguments) -> ExitCode {
