@@ -22,6 +22,10 @@ use crate::workload::value_of;
 /// Maximum time for a healthy cluster to deliver the rest.
 const FINISH_WITHIN: Duration = Duration::from_secs(40);
 
+/// Further time for each delivered record. An object has about three, and a cache that is too small
+/// to load ahead needs two requests for it.
+const TIME_PER_RECORD: Duration = Duration::from_millis(20);
+
 struct Worker<'a> {
     world: &'a World,
     client: &'a Client,
@@ -130,9 +134,15 @@ impl<'a> Worker<'a> {
 
     /// Works until all records of the topic were delivered, and deletes the queue.
     async fn finish(&mut self) -> Result<(), String> {
-        let deadline = self.world.now() + FINISH_WITHIN;
+        let mut deadline = self.world.now() + FINISH_WITHIN;
         loop {
+            let before = self.delivered.len();
             self.work().await;
+            let earned =
+                TIME_PER_RECORD * u32::try_from(self.delivered.len() - before).unwrap_or(0);
+            deadline += earned;
+            // The phase gets the same time.
+            self.world.entered.update(|at| at + earned);
             match self.first_missing().await {
                 Ok(None) => break,
                 missing if self.world.now() > deadline => {
