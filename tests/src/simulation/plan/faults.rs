@@ -107,22 +107,29 @@ impl Plan {
         }
         if *preset == Preset::default() {
             self.common_fault = self.draw_common_fault();
-            if self.lost_at.is_some() && sickness.is_none() && rng.percent(40) {
-                // The catalog is then old, and retention has deleted some of its objects.
-                let at = self.share_of_faults(rng.of(20..=40));
-                self.episodes.push(Episode {
-                    at,
-                    lasts: self.faults_for,
-                    kind: FaultKind::CatalogDenied,
-                });
-                self.lost_at = Some(self.share_of_faults(99));
-            }
+            self.add_catalog_outage(rng);
         }
         if let Some(common) = self.common_fault {
             // Their end would also end the common fault on their node.
             self.episodes.retain(|it| it.kind != common.kind || it.at + it.lasts < common.at);
         }
         self.episodes.sort_by_key(|episode| episode.at);
+    }
+
+    /// The restore then has an old catalog, and retention has deleted some of its objects.
+    fn add_catalog_outage(&mut self, rng: &Rng) {
+        let lasts = Duration::from_secs(rng.of(17..=21));
+        let at = self.faults_for.saturating_sub(lasts);
+        // The other loads seldom exceed their retention.
+        let percent = if self.has(Load::Bulk) { 80 } else { 30 };
+        if self.lost_at.is_some() && self.is_after_sickness(at) && rng.percent(percent) {
+            self.episodes.push(Episode { at, lasts, kind: FaultKind::CatalogDenied });
+            self.lost_at = Some(self.share_of_faults(99));
+        }
+    }
+
+    fn is_after_sickness(&self, at: Duration) -> bool {
+        self.sickness.is_none_or(|it| it.episode.at + it.episode.lasts < at)
     }
 
     /// Nodes share their source of time, and equal disks fill up together.
@@ -139,8 +146,7 @@ impl Plan {
         };
         let lasts = Duration::from_millis(rng.of(4_000..=9_000));
         let at = self.faults_for.saturating_sub(lasts);
-        let is_free = self.sickness.is_none_or(|it| it.episode.at + it.episode.lasts < at);
-        is_free.then_some(Episode { at, lasts, kind })
+        self.is_after_sickness(at).then_some(Episode { at, lasts, kind })
     }
 
     fn share_of_faults(&self, percent: u64) -> Duration {
