@@ -17,6 +17,7 @@ mod powercut;
 mod queues;
 mod replacement;
 mod simulation;
+mod stale_metadata;
 mod tier;
 
 use std::path::PathBuf;

@@ -27,7 +27,7 @@
 #![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
 mod deletions;
-mod harness;
+pub(crate) mod harness;
 mod kafka;
 mod leaders;
 mod queues;

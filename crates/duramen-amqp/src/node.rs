@@ -133,7 +133,7 @@ impl Node {
     ) -> Result<(), Failure> {
         self.current(queue)?.ok_or_else(|| Failure::no_queue(queue.name()))?;
         let edit = QueueEdit { name: queue.name().to_owned(), set, unset, ..QueueEdit::default() };
-        self.broker.queues().alter_queue(session, edit).await?;
+        self.broker.queues().alter_known_queue(session, edit).await?;
         self.broker.housekeeping().spread_metadata().await;
         Ok(())
     }

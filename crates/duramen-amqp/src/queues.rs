@@ -303,10 +303,7 @@ impl Node {
         let topics: Vec<_> =
             (0..queue.levels()).map(|level| topic_name(queue.name(), level)).collect();
         self.broker.queues().delete_own_topics(session, &queue.0, &topics, only_temporary).await?;
-        // Another queue may have taken the name.
-        if self.current(queue)?.is_some() {
-            ignore_missing(self.broker.queues().delete_queue(session, queue.name()).await)?;
-        }
+        self.broker.queues().delete_known_queue(session, queue.name(), queue.id()).await?;
         self.broker.exchanges().remove_stale_bindings().await?;
         self.broker.housekeeping().spread_metadata().await;
         Ok(())

@@ -13,7 +13,7 @@ use duramen_metadata::{
     TierConfig, Topic, TopicEdit, TopicRequest, plan_add_partitions, plan_alter_topic,
     plan_create_topic, plan_delete_topic,
 };
-use duramen_node::{is_caught_up, wait_formed};
+use duramen_node::{catch_up, is_caught_up, try_catch_up, wait_formed};
 use duramen_queue::keys::SESSIONS;
 use duramen_types::{
     FeatureLevel, MetadataIndex, NodeId, Offset, PartitionId, Term, TopicId, TopicPartition,
@@ -145,6 +145,9 @@ impl Topics {
             &request.settings,
         )?;
         self.check_tier(&request.settings)?;
+        if local.metadata().state().topic(&name).is_some() {
+            try_catch_up(local).await;
+        }
         let command = {
             let state = local.metadata().state();
             request.avoid = local.nodes_to_avoid(&state);
@@ -186,6 +189,7 @@ impl Topics {
             crate::labels::authorize_topic_labels(local, session, name, &edit.set)?;
         }
         self.check_tier(&edit.set)?;
+        catch_up(local).await?;
         let command = plan_alter_topic(&local.metadata().state(), edit)?;
         let mut index = local.metadata().applied();
         if !validate_only {
@@ -210,6 +214,7 @@ impl Topics {
         validate_only: bool,
     ) -> Result<MetadataIndex, BrokerError> {
         let local = self.gate.admit(session, Operation::Alter, Resource::Topic(&request.name))?;
+        catch_up(local).await?;
         let mut command = {
             let state = local.metadata().state();
             request.avoid = local.nodes_to_avoid(&state);
@@ -251,6 +256,10 @@ impl Topics {
         id: TopicId,
     ) -> Result<MetadataIndex, BrokerError> {
         let local = self.gate.admit(session, Operation::Delete, Resource::Topic(name))?;
+        // A client that retries takes "does not exist" for a success, so that answer must be current.
+        if local.metadata().state().topic_by_id(id).is_none() {
+            catch_up(local).await?;
+        }
         let command = plan_delete_topic(&local.metadata().state(), name, id)?;
         let (index, outcome) = local.writer.propose(&command).await?;
         match outcome {

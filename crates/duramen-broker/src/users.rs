@@ -10,6 +10,7 @@ use duramen_auth::{
 };
 use duramen_boxed::boxed;
 use duramen_metadata::{Command, Outcome, Refusal};
+use duramen_node::catch_up;
 use duramen_types::FeatureLevel;
 
 use crate::access::authorize::{Caller, Event};
@@ -57,18 +58,8 @@ impl Users {
         change: Change,
     ) -> Result<(), BrokerError> {
         let is_quota = matches!(change, Change::SetQuotas(..));
-        let access = self
-            .access(session, if is_quota { Operation::AlterConfigs } else { Operation::Alter })?;
-        // These cases are checked here, because the state machine accepts repeated commands.
-        match &change {
-            Change::DeleteUser(name) if !access.users().contains_key(name) => {
-                Err(AccessError::UnknownUser.into())
-            }
-            Change::DeleteKey(id) if !access.keys().contains_key(id) => {
-                Err(AccessError::UnknownKey.into())
-            }
-            _ => self.commit_audited(session, change).await,
-        }
+        self.access(session, if is_quota { Operation::AlterConfigs } else { Operation::Alter })?;
+        self.commit_audited(session, change).await
     }
 
     /// Creates a user. A setup token may create one administrator with a password.
@@ -210,7 +201,11 @@ impl Users {
     /// The request is audited first, because the change may be applied although the client cancels
     /// the call.
     async fn commit_audited(&self, caller: &Caller, change: Change) -> Result<(), BrokerError> {
-        self.gate.guard.access().check(&change)?;
+        if check(&self.gate.guard.access(), &change).is_err() {
+            let local = self.gate.local()?;
+            catch_up(local).await?;
+            check(local.metadata().state().access(), &change)?;
+        }
         let (acts, log) = (change.describe(), &self.gate.guard.log);
         acts.iter().for_each(|act| log.write(Event::Requested, caller, act));
         let committed = self.commit_access(change).await;
@@ -232,6 +227,17 @@ impl Users {
                 Ok(())
             }
         }
+    }
+}
+
+fn check(access: &Access, change: &Change) -> Result<(), AccessError> {
+    // The state machine accepts repeated deletions.
+    match change {
+        Change::DeleteUser(name) if !access.users().contains_key(name) => {
+            Err(AccessError::UnknownUser)
+        }
+        Change::DeleteKey(id) if !access.keys().contains_key(id) => Err(AccessError::UnknownKey),
+        _ => access.check(change),
     }
 }
 

@@ -34,7 +34,7 @@ pub use leadership::transfer::{ask_to_lead, hand_over, lead};
 pub use lifecycle::{Lifecycle, NotServing, StartServices};
 pub use local_node::free_space::FreeSpace;
 pub use local_node::open_replica::{Attachments, OpenReplica};
-pub use local_node::refresh::{catch_up, find_fresh, wait_formed};
+pub use local_node::refresh::{catch_up, find_fresh, try_catch_up, wait_formed};
 pub use local_node::replicas::LocalReplicas;
 pub use local_node::scan::{Scan, Scanned};
 pub use local_node::{

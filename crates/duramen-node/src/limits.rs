@@ -131,6 +131,9 @@ pub const LEADERS_REMEMBERED: usize = 100_000;
 /// Shortest time between two refreshes of the metadata because of unknown names.
 pub const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 
+/// How long a node tries to confirm that a name is taken. It includes an election.
+pub const TAKEN_NAME_WAIT: Duration = Duration::from_secs(2);
+
 /// How often a starting node checks whether it has caught up.
 pub const READY_INTERVAL: Duration = Duration::from_millis(100);
 

@@ -187,11 +187,11 @@ pub(crate) async fn delete(
     call: Call,
     request: v1::DeleteSubscriptionRequest,
 ) -> Result<(), CallError> {
-    let queue = projects::find::<Queue>(&call, &request.subscription).await?;
+    let (_, queue) = projects::find_fresh::<Queue>(&call, &request.subscription).await?;
     if queue.name.starts_with(EXCHANGE_PREFIX) {
         return Err(CallError::new(Code::NotFound, "this is an AMQP exchange, not a subscription"));
     }
-    call.broker().queues().delete_queue(&call.session, &queue.name).await?;
+    call.broker().queues().delete_known_queue(&call.session, &queue.name, queue.id).await?;
     call.broker().housekeeping().spread_metadata().await;
     for topic in topics_of(&call, &queue)? {
         retired::sweep(&call.node, &topic).await;

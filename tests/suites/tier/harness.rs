@@ -27,8 +27,8 @@ const EPOCH: Timestamp = Timestamp::from_millis(1_767_225_600_000);
 const TICK: Duration = Duration::from_millis(5);
 const PATIENCE: Duration = Duration::from_secs(60);
 
-pub(super) struct Scene {
-    pub(super) env: Env,
+pub(crate) struct Scene {
+    pub(crate) env: Env,
     pub(super) client: Client,
     pub(super) store: SimStore,
     pub(super) probe: Rc<Probe>,
@@ -49,7 +49,7 @@ pub(super) fn play(nodes: usize, script: impl AsyncFnOnce(&Scene) + 'static) {
 }
 
 /// Runs a script without a topic, and then checks the bucket.
-pub(super) fn play_with(
+pub(crate) fn play_with(
     nodes: usize,
     change: fn(&mut StartOptions),
     script: impl AsyncFnOnce(&Scene) + 'static,

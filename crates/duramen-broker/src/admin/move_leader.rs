@@ -2,6 +2,7 @@
 
 use duramen_boxed::boxed;
 use duramen_metadata::{Command, Outcome, ReplaceError};
+use duramen_node::catch_up;
 use duramen_types::{MetadataIndex, NodeId};
 
 use super::Admin;
@@ -25,6 +26,7 @@ impl Admin {
         let act = format!("move the leader of {:?}/{} to node {to}", name.topic, name.partition);
         let local = self.gate.admit_operator(session, &act)?;
         local.metadata().wait_for(name.metadata_index).await?;
+        catch_up(local).await?;
         let found = local.find(&name.topic, name.topic_id, name.partition)?;
         if found.topic.partition(name.partition).and_then(|it| it.replica_on(to)).is_none() {
             return Err(ReplaceError::NoReplica { node: to }.into());

@@ -4,6 +4,7 @@ use duramen_boxed::boxed;
 use duramen_metadata::{
     Command, Outcome, plan_cancel_change, plan_cancel_move, plan_move_replica, plan_reassign,
 };
+use duramen_node::catch_up;
 use duramen_types::{MetadataIndex, NodeId, PartitionId, TopicId};
 
 use super::Admin;
@@ -46,6 +47,7 @@ impl Admin {
         let act = format!("{verb} {name:?}/{partition} from node {from} to node {to}");
         let local = self.gate.admit_operator(session, &act)?;
         local.metadata().wait_for(request.metadata_index).await?;
+        catch_up(local).await?;
         local.find(name, TopicId::NIL, request.partition)?;
         let (place, nodes) = ((name, request.partition), (request.from, request.to));
         let command = {
@@ -79,6 +81,7 @@ impl Admin {
     ) -> Result<(), BrokerError> {
         let local =
             self.gate.admit_operator(session, &format!("reassign replicas of {topic:?}"))?;
+        catch_up(local).await?;
         let command = {
             let state = local.metadata().state();
             let mut random = || local.env.random.next_u64();

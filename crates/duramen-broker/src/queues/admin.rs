@@ -8,6 +8,7 @@ use duramen_metadata::{
     Command, Holder, Outcome, QUEUE_TOPICS_MAX, Queue, QueueChange, Refusal, Settings, State,
     Topic, WEIGHT_MAX,
 };
+use duramen_node::{catch_up, try_catch_up};
 use duramen_queue::keys;
 use duramen_queue::{Policy, Setting};
 use duramen_topology::names::EXCHANGE_PREFIX;
@@ -16,7 +17,7 @@ use duramen_types::{FeatureLevel, QueueId, label};
 use super::sources::{OpenQueue, Source, authorize_definition};
 use super::{Queues, owners};
 use crate::access::authorize::{Caller, Operation, Resource};
-use crate::access::serving_node::ServingNode;
+use crate::access::serving_node::{ServingNode, shown};
 use crate::access::session::Session;
 use crate::error::{BrokerError, refused};
 use crate::labels;
@@ -57,6 +58,17 @@ pub struct QueueDefinition {
     pub settings: Settings,
 }
 
+impl QueueEdit {
+    /// The permission that it needs for an existing queue.
+    fn operation(&self) -> Operation {
+        if self.set.is_empty() && self.unset.is_empty() {
+            Operation::Alter
+        } else {
+            Operation::AlterConfigs
+        }
+    }
+}
+
 impl QueueDefinition {
     fn of(queue: &Queue, state: &State) -> Self {
         let topics = queue.topics.iter();
@@ -95,6 +107,9 @@ impl Queues {
                 "must have 1 to 249 bytes of printable text",
             ));
         }
+        if local.metadata().state().queues().get(&edit.name).is_some() {
+            try_catch_up(local).await;
+        }
         let mut change =
             self.plan(session, &edit, QueueId::new(self.or_random(request_id))).await?;
         labels::servicebus::authorize_writes(local, session, &Queue::default(), &mut change)?;
@@ -121,11 +136,25 @@ impl Queues {
         session: &Session,
         edit: QueueEdit,
     ) -> Result<QueueDefinition, BrokerError> {
-        let has_settings = !edit.set.is_empty() || !edit.unset.is_empty();
-        if has_settings && !edit.topics.is_empty() {
+        let local = self.gate.admit(session, edit.operation(), Resource::Queue(&edit.name))?;
+        catch_up(local).await?;
+        self.alter_known_queue(session, edit).await
+    }
+
+    /// Like [`Self::alter_queue`], but fails if another queue has replaced the one that this node knows.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    #[boxed]
+    pub async fn alter_known_queue(
+        &self,
+        session: &Session,
+        edit: QueueEdit,
+    ) -> Result<QueueDefinition, BrokerError> {
+        let operation = edit.operation();
+        if operation == Operation::AlterConfigs && !edit.topics.is_empty() {
             self.gate.admit(session, Operation::Alter, Resource::Queue(&edit.name))?;
         }
-        let operation = if has_settings { Operation::AlterConfigs } else { Operation::Alter };
         let OpenQueue { local, queue: old, .. } =
             self.open_queue(session, operation, &edit.name).await?;
         let mut change = self.plan(session, &edit, old.id).await?;
@@ -142,10 +171,27 @@ impl Queues {
     /// [`BrokerError`].
     #[boxed]
     pub async fn delete_queue(&self, session: &Session, name: &str) -> Result<(), BrokerError> {
-        let OpenQueue { local, queue, .. } =
-            self.open_queue(session, Operation::Delete, name).await?;
-        propose(local, &Command::DeleteQueue { name: name.to_owned(), id: queue.id }).await?;
-        self.in_memory.forget(queue.id);
+        let local = self.gate.admit(session, Operation::Delete, Resource::Queue(name))?;
+        catch_up(local).await?;
+        let id = local.metadata().state().queues().get(name).map(|it| it.id);
+        let id = id.ok_or_else(|| BrokerError::UnknownQueue { name: shown(name) })?;
+        self.delete_known_queue(session, name, id).await
+    }
+
+    /// Like [`Self::delete_queue`], but leaves a later queue with the same name alone.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    #[boxed]
+    pub async fn delete_known_queue(
+        &self,
+        session: &Session,
+        name: &str,
+        id: QueueId,
+    ) -> Result<(), BrokerError> {
+        let local = self.gate.admit(session, Operation::Delete, Resource::Queue(name))?;
+        propose(local, &Command::DeleteQueue { name: name.to_owned(), id }).await?;
+        self.in_memory.forget(id);
         Ok(())
     }
 

@@ -195,10 +195,9 @@ impl Queues {
         // Another node may have added a reader a moment ago.
         find_fresh(local, |_| None::<()>).await?;
         let queue = local.metadata().state().queues().get(name).cloned();
-        if let Some(queue) = queue {
-            self.delete_own_topics(session, &queue, &[name.to_owned()], false).await?;
-        }
-        self.delete_queue(session, name).await
+        let queue = queue.ok_or_else(|| BrokerError::UnknownQueue { name: shown(name) })?;
+        self.delete_own_topics(session, &queue, &[name.to_owned()], false).await?;
+        self.delete_known_queue(session, name, queue.id).await
     }
 
     /// Deletes those of the named topics that were created for a queue, and that no other queue
@@ -252,7 +251,7 @@ impl Queues {
         let (local, name) = (self.gate.local()?, queue.name.clone());
         if local.metadata().state().queues().get(&name).is_some_and(|it| it.id == queue.id) {
             let edit = QueueEdit { name, set: [flag(DELETING)].into(), ..QueueEdit::default() };
-            self.alter_queue(&self.gate.own_session(), edit).await?;
+            self.alter_known_queue(&self.gate.own_session(), edit).await?;
             await_applied(local, local.metadata().applied()).await;
         }
         Ok(())

@@ -42,6 +42,13 @@ pub async fn catch_up(local: &LocalNode) -> Result<(), MetadataError> {
     refresh(local, Duration::ZERO).await
 }
 
+/// Like [`catch_up`], but gives up soon. Programs create their topics and queues at each start, and
+/// must learn that these exist even while the metadata has no majority.
+#[boxed]
+pub async fn try_catch_up(local: &LocalNode) {
+    drop(tokio::time::timeout(limits::TAKEN_NAME_WAIT, catch_up(local)).await);
+}
+
 /// Commits an empty command, at least `interval` after the last one, and waits for it. Calls that
 /// arrive together share one command.
 async fn refresh(local: &LocalNode, interval: Duration) -> Result<(), MetadataError> {

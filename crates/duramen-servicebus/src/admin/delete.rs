@@ -22,7 +22,7 @@ impl Call<'_> {
             self.queues()
                 .delete_own_topics(self.user, &queue, &[topic_of(&queue.name)], false)
                 .await?;
-            self.queues().delete_queue(self.user, &queue.name).await?;
+            self.queues().delete_known_queue(self.user, &queue.name, queue.id).await?;
         }
         if let Found::Topic(topic) = found {
             self.node.broker.topics().delete_topic(self.user, &topic.name, topic.id).await?;
