@@ -36,7 +36,6 @@ impl Detector {
             Planted::SkipFsync
             | Planted::RetryFailedSync
             | Planted::SkipChainCheck
-            | Planted::TrimAboveCommit
             | Planted::SkipJournalSync
             | Planted::ReuseJournalEarly
             | Planted::TruncateJournaledFrames => Self::CrashPoints,
@@ -60,6 +59,7 @@ impl Detector {
             | Planted::ReuseReplicaId
             | Planted::VoteWhenDamaged
             | Planted::ForgetVote
+            | Planted::TrimAboveCommit
             | Planted::AcknowledgeWithoutMajority => Self::Simulation(Some(Load::Records)),
             Planted::TrimWithoutCarry
             | Planted::CheckpointWithoutLedger
