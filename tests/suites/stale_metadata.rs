@@ -13,7 +13,12 @@ use duramen_proto::v1;
 use duramen_proto::v1::admin_service_client::AdminServiceClient;
 use duramen_proto::v1::queue_service_client::QueueServiceClient;
 use duramen_proto::v1::security_service_client::SecurityServiceClient;
+use duramen_tests::kafka::KafkaWire;
 use duramen_types::NameKind;
+use kafka_protocol::messages::alter_configs_request::AlterConfigsResource;
+use kafka_protocol::messages::delete_acls_request::DeleteAclsFilter;
+use kafka_protocol::messages::{AlterConfigsRequest, DeleteAclsRequest};
+use kafka_protocol::protocol::Request;
 use tokio::time::sleep;
 use tonic::Status;
 
@@ -35,6 +40,9 @@ enum Call {
     DeleteQueue,
     CreateUser,
     DeleteUser,
+    AddAcl,
+    KafkaDeleteAcls,
+    KafkaAlterConfigs,
 }
 
 /// Gives each client the certificate of a node, which may manage users.
@@ -102,7 +110,53 @@ async fn send(scene: &Scene, node: &str, call: Call) -> Result<(), Status> {
             security.create_user(request).await.map(drop)
         }
         Call::DeleteUser => security.delete_user(v1::DeleteUserRequest { name }).await.map(drop),
+        Call::AddAcl => {
+            let acl = v1::Acl {
+                user: "ann".to_owned(),
+                kind: v1::ResourceKind::Topic.into(),
+                name,
+                operation: v1::AclOperation::Read.into(),
+                ..Default::default()
+            };
+            security.add_acls(v1::AclList { acls: vec![acl] }).await.map(drop)
+        }
+        Call::KafkaDeleteAcls => delete_all_acls(scene, node).await,
+        Call::KafkaAlterConfigs => reset_settings(scene, node).await,
     }
+}
+
+async fn call_kafka<R: Request>(scene: &Scene, node: &str, request: &R) -> R::Response {
+    let stream = scene.env.net.connect(&format!("{node}:9092")).await.expect("the node runs");
+    KafkaWire::new(stream).call(request, 1).await.expect("the node answers")
+}
+
+/// Fails if it finds none.
+async fn delete_all_acls(scene: &Scene, node: &str) -> Result<(), Status> {
+    const ANY: i8 = 1;
+    let filter = DeleteAclsFilter::default()
+        .with_resource_type_filter(ANY)
+        .with_resource_name_filter(None)
+        .with_pattern_type_filter(ANY)
+        .with_principal_filter(None)
+        .with_host_filter(None)
+        .with_operation(ANY)
+        .with_permission_type(ANY);
+    let request = DeleteAclsRequest::default().with_filters(vec![filter]);
+    let result = call_kafka(scene, node, &request).await.filter_results.remove(0);
+    if result.matching_acls.is_empty() {
+        Err(Status::unknown(format!("{result:?}")))
+    } else {
+        Ok(())
+    }
+}
+
+async fn reset_settings(scene: &Scene, node: &str) -> Result<(), Status> {
+    const TOPIC: i8 = 2;
+    let topic =
+        AlterConfigsResource::default().with_resource_type(TOPIC).with_resource_name(NAME.into());
+    let request = AlterConfigsRequest::default().with_resources(vec![topic]);
+    let result = call_kafka(scene, node, &request).await.responses.remove(0);
+    if result.error_code == 0 { Ok(()) } else { Err(Status::unknown(format!("{result:?}"))) }
 }
 
 /// Checks that a call succeeds on a node that has seen the `known` calls, but not the `missed` ones.
@@ -133,7 +187,8 @@ fn succeeds_behind(known: &'static [Call], missed: &'static [Call], call: Call) 
 
 #[test]
 fn topic_that_was_just_created_can_be_changed_and_deleted() {
-    for call in [Call::DeleteTopic, Call::AlterTopic, Call::AddPartitions] {
+    for call in [Call::DeleteTopic, Call::AlterTopic, Call::AddPartitions, Call::KafkaAlterConfigs]
+    {
         succeeds_behind(&[], &[Call::CreateTopic], call);
     }
 }
@@ -141,6 +196,11 @@ fn topic_that_was_just_created_can_be_changed_and_deleted() {
 #[test]
 fn user_that_was_just_created_can_be_deleted() {
     succeeds_behind(&[], &[Call::CreateUser], Call::DeleteUser);
+}
+
+#[test]
+fn filter_deletes_an_acl_that_was_just_added() {
+    succeeds_behind(&[], &[Call::AddAcl], Call::KafkaDeleteAcls);
 }
 
 #[test]

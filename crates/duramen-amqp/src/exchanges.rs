@@ -81,7 +81,13 @@ impl Client {
         if name.starts_with("amq.") {
             return Err(reserved(name));
         }
-        match self.open_exchange(Operation::Delete, name).await {
+        let mut opened = self.open_exchange(Operation::Delete, name).await;
+        if opened.is_ok() {
+            // Another exchange may have taken the name.
+            self.node.catch_up().await?;
+            opened = self.open_exchange(Operation::Delete, name).await;
+        }
+        match opened {
             Ok(Declaration { name, id, .. }) => {
                 self.change(Change::Delete { name, id, if_unused: delete.if_unused }).await
             }

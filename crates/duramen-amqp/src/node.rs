@@ -118,6 +118,11 @@ impl Node {
         Ok(())
     }
 
+    /// Like [`Self::refresh`], before a change that is authorized.
+    pub(crate) async fn catch_up(&self) -> Result<(), Failure> {
+        with_retries(|| self.broker.housekeeping().catch_up()).await
+    }
+
     /// Whether this node has been part of a majority a moment ago.
     pub(crate) fn is_fresh(&self) -> bool {
         lock(&self.refreshed_at).is_some_and(|time| time.elapsed() < limits::FRESH_FOR)

@@ -236,7 +236,13 @@ impl Client {
     pub(crate) async fn delete_queue(&self, delete: &Delete) -> Result<u32, Failure> {
         let (node, name) = (&self.node, delete.queue.as_str());
         let session = self.session();
-        let queue = match self.open_queue(Operation::Delete, name).await {
+        let mut opened = self.open_queue(Operation::Delete, name).await;
+        if opened.is_ok() {
+            // Another queue may have taken the name.
+            self.node.catch_up().await?;
+            opened = self.open_queue(Operation::Delete, name).await;
+        }
+        let queue = match opened {
             Ok(queue) => queue,
             missing => {
                 ignore_missing(missing)?;

@@ -121,6 +121,16 @@ impl Housekeeping {
         Ok(())
     }
 
+    /// Like [`Self::refresh_metadata`], without its limit of the rate. A listener calls it after it
+    /// has authorized a change, and before it plans the change.
+    ///
+    /// # Errors
+    /// [`BrokerError`] if the metadata group is not available.
+    #[boxed]
+    pub async fn catch_up(&self) -> Result<(), BrokerError> {
+        Ok(duramen_node::catch_up(self.gate.local()?).await?)
+    }
+
     /// Waits for a limited time until all reachable nodes know the metadata that this node knows.
     #[boxed]
     pub async fn spread_metadata(&self) {

@@ -178,6 +178,26 @@ impl Topics {
         edit: &TopicEdit,
         validate_only: bool,
     ) -> Result<(TopicDescription, MetadataIndex), BrokerError> {
+        let (operation, resource) = if edit.replication_factor > 0 {
+            (Operation::Alter, Resource::Cluster)
+        } else {
+            (Operation::AlterConfigs, Resource::Topic(&edit.name))
+        };
+        catch_up(self.gate.admit(session, operation, resource)?).await?;
+        self.alter_known_topic(session, edit, validate_only).await
+    }
+
+    /// Like [`Self::alter_topic`], but fails if another topic has replaced the one that this node knows.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    #[boxed]
+    pub async fn alter_known_topic(
+        &self,
+        session: &Session,
+        edit: &TopicEdit,
+        validate_only: bool,
+    ) -> Result<(TopicDescription, MetadataIndex), BrokerError> {
         let name = edit.name.as_str();
         let local = self.gate.admit_user(session)?;
         if edit.replication_factor > 0 {
@@ -189,7 +209,6 @@ impl Topics {
             crate::labels::authorize_topic_labels(local, session, name, &edit.set)?;
         }
         self.check_tier(&edit.set)?;
-        catch_up(local).await?;
         let command = plan_alter_topic(&local.metadata().state(), edit)?;
         let mut index = local.metadata().applied();
         if !validate_only {

@@ -10,7 +10,7 @@ use duramen_auth::{
 };
 use duramen_boxed::boxed;
 use duramen_metadata::{Command, Outcome, Refusal};
-use duramen_node::catch_up;
+use duramen_node::{catch_up, try_catch_up};
 use duramen_types::FeatureLevel;
 
 use crate::access::authorize::{Caller, Event};
@@ -45,6 +45,18 @@ impl Users {
         self.gate.local()?;
         self.gate.guard.authorize_security(session, operation)?;
         Ok(self.gate.guard.access())
+    }
+
+    /// Returns the state with all earlier changes, for a caller that plans a change from it.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    #[boxed]
+    pub async fn access_to_alter(&self, session: &Session) -> Result<Arc<Access>, BrokerError> {
+        self.access(session, Operation::Alter)?;
+        let local = self.gate.local()?;
+        catch_up(local).await?;
+        Ok(Arc::clone(local.metadata().state().access()))
     }
 
     /// Applies a change. Waits a limited time until the other nodes have applied it too.
@@ -201,9 +213,14 @@ impl Users {
     /// The request is audited first, because the change may be applied although the client cancels
     /// the call.
     async fn commit_audited(&self, caller: &Caller, change: Change) -> Result<(), BrokerError> {
-        if check(&self.gate.guard.access(), &change).is_err() {
+        let checked = check(&self.gate.guard.access(), &change);
+        if let Err(refusal) = checked {
             let local = self.gate.local()?;
-            catch_up(local).await?;
+            if matches!(refusal, AccessError::UnknownUser | AccessError::UnknownKey) {
+                catch_up(local).await?;
+            } else {
+                try_catch_up(local).await;
+            }
             check(local.metadata().state().access(), &change)?;
         }
         let (acts, log) = (change.describe(), &self.gate.guard.log);

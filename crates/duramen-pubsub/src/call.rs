@@ -142,7 +142,7 @@ impl Call {
     pub(crate) async fn alter_topic(&self, name: &str, changes: Changes) -> Result<(), CallError> {
         let (set, unset) = labels::split(changes);
         let edit = TopicEdit { name: name.to_owned(), set, unset, replication_factor: 0 };
-        self.broker().topics().alter_topic(&self.session, &edit, false).await?;
+        self.broker().topics().alter_known_topic(&self.session, &edit, false).await?;
         self.broker().housekeeping().spread_metadata().await;
         Ok(())
     }
@@ -155,7 +155,7 @@ impl Call {
     }
 
     pub(crate) async fn edit_queue(&self, edit: QueueEdit) -> Result<(), CallError> {
-        self.broker().queues().alter_queue(&self.session, edit).await?;
+        self.broker().queues().alter_known_queue(&self.session, edit).await?;
         self.broker().housekeeping().spread_metadata().await;
         Ok(())
     }

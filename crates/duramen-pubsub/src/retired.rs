@@ -20,7 +20,7 @@ pub(crate) async fn retire(call: &Call, topic: &Topic) -> Result<(), CallError> 
     let housekeeping = call.broker().housekeeping();
     let set = [(RETIRED.to_owned(), "true".to_owned())].into();
     let edit = TopicEdit { name: topic.name.clone(), set, ..TopicEdit::default() };
-    call.broker().topics().alter_topic(&housekeeping.own_session(), &edit, false).await?;
+    call.broker().topics().alter_known_topic(&housekeeping.own_session(), &edit, false).await?;
     // All nodes stop publishing before the backlog is counted.
     housekeeping.spread_metadata().await;
     sweep(&call.node, topic).await;
@@ -50,8 +50,11 @@ pub(crate) async fn redirect_dead_letters(
             .map(|it| call.broker().housekeeping().owner_session(it));
         let set = [(keys::DEAD_LETTERS.name().to_owned(), name.to_owned())].into();
         let edit = QueueEdit { name: queue.name.clone(), set, ..QueueEdit::default() };
-        if let Err(error) =
-            call.broker().queues().alter_queue(owner.as_ref().unwrap_or(&call.session), edit).await
+        if let Err(error) = call
+            .broker()
+            .queues()
+            .alter_known_queue(owner.as_ref().unwrap_or(&call.session), edit)
+            .await
         {
             tracing::warn!(queue = queue.name, %error, "could not dead-letter to a new topic: set the policy again");
         }

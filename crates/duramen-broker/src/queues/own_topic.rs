@@ -157,7 +157,7 @@ impl Queues {
             (true, false) => edit.unset.push(TEMPORARY.to_owned()),
             _ => return Ok(()),
         }
-        self.topics.alter_topic(&self.gate.own_session(), &edit, false).await.map(drop)
+        self.topics.alter_known_topic(&self.gate.own_session(), &edit, false).await.map(drop)
     }
 
     /// Returns the setting `start` for a new queue, given those of its topics that existed before.

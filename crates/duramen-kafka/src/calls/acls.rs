@@ -125,11 +125,8 @@ async fn delete(
     context: &Context,
     filters: &[AclFilter],
 ) -> Result<Vec<DeleteAclsFilterResult>, Failure> {
-    let access = context
-        .broker
-        .users()
-        .access(&context.session, Operation::Alter)
-        .map_err(access_failure)?;
+    let access =
+        context.broker.users().access_to_alter(&context.session).await.map_err(access_failure)?;
     if filters.len() > ACL_FILTERS_MAX {
         return Err(invalid(&format!("a request has at most {ACL_FILTERS_MAX} filters")));
     }

@@ -217,6 +217,7 @@ async fn alter(
     let (session, name) = (context.session(), resource_name.as_str());
     let altered = async {
         authorize(context, Operation::AlterConfigs, resource_type, name)?;
+        context.broker.housekeeping().catch_up().await.map_err(|error| failure(&error))?;
         if resource_type == GROUP {
             // No setting of a group is a list, and `AlterConfigs` must not reset the settings of a
             // queue that Kafka's tools do not know. The plan therefore gets no current values.
@@ -233,7 +234,8 @@ async fn alter(
         // MirrorMaker deletes every key that has its default in the source's version of Kafka.
         unset.retain(|key| label::is_label(key) || known.iter().any(|it| it.name == key));
         let edit = TopicEdit { name: name.to_owned(), set, unset, replication_factor: 0 };
-        let altered = context.broker.topics().alter_topic(&session, &edit, validate_only).await;
+        let altered =
+            context.broker.topics().alter_known_topic(&session, &edit, validate_only).await;
         altered.map(drop).map_err(|error| failure(&error))
     };
     let (error_code, error_message) = error_fields(&altered.await);

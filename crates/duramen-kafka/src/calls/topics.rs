@@ -105,6 +105,21 @@ pub(super) async fn delete_topics(
     _: &RequestHeader,
     request: DeleteTopicsRequest,
 ) -> DeleteTopicsResponse {
+    let has_ids = request.topics.iter().any(|it| it.name.is_none());
+    // Without it, this node could miss the name of a new topic.
+    if has_ids && let Err(error) = context.broker.housekeeping().refresh_metadata().await {
+        let responses = request
+            .topics
+            .into_iter()
+            .map(|it| DeletableTopicResult {
+                name: it.name,
+                topic_id: it.topic_id,
+                error_code: admin_code(&error),
+                error_message: Some(error.describe()),
+            })
+            .collect();
+        return DeleteTopicsResponse { responses, ..Default::default() };
+    }
     let by_name = request.topic_names.into_iter().map(|name| (Some(name), TopicId::NIL));
     let asked = by_name.chain(request.topics.into_iter().map(|it| (it.name, it.topic_id)));
     let mut responses = Vec::new();

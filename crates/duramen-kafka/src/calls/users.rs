@@ -92,7 +92,7 @@ pub(super) async fn alter(
 /// Applies all edits or none. Creates the user if it does not exist.
 async fn alter_user(context: &Context, name: &str, edits: Edits<'_>) -> Result<(), Failure> {
     let Context { broker, session, env, .. } = context;
-    let access = broker.users().access(session, Operation::Alter).map_err(access_failure)?;
+    let access = broker.users().access_to_alter(session).await.map_err(access_failure)?;
     check_user_name(name).map_err(unacceptable)?;
     let known = access.users().get(name);
     let changes = plan(known, edits)?;

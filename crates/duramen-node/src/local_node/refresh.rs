@@ -36,7 +36,7 @@ pub async fn find_fresh<T>(
 }
 
 /// Waits until this node has applied every change that was committed before the call. Unlike
-/// [`find_fresh`], it has no limit of its rate, so it is only for work that writes anyway.
+/// [`find_fresh`], it has no limit of its rate, so it is only for callers that may write anyway.
 #[boxed]
 pub async fn catch_up(local: &LocalNode) -> Result<(), MetadataError> {
     refresh(local, Duration::ZERO).await
@@ -54,12 +54,14 @@ pub async fn try_catch_up(local: &LocalNode) {
 async fn refresh(local: &LocalNode, interval: Duration) -> Result<(), MetadataError> {
     let arrived = Instant::now();
     let refreshing = async {
-        let mut refreshed_at = local.refreshed_at.lock().await;
-        if let Some(last) = *refreshed_at {
-            if last > arrived {
-                return Ok(());
-            }
+        // This wait must not hold the lock, which calls without an interval need too.
+        let last = *local.refreshed_at.lock().await;
+        if let Some(last) = last.filter(|it| *it <= arrived) {
             tokio::time::sleep_until(last + interval).await;
+        }
+        let mut refreshed_at = local.refreshed_at.lock().await;
+        if *refreshed_at > Some(arrived) {
+            return Ok(());
         }
         let started = Instant::now();
         local.writer.propose_harmless(&Command::MarkFormed(Vec::new())).await?;

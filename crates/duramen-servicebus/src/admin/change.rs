@@ -111,12 +111,12 @@ impl Call<'_> {
         match found {
             Found::Queue(it) => {
                 let edit = QueueEdit { dry_run, ..edit(&it.name, changes) };
-                self.queues().alter_queue(self.user, edit).await?;
+                self.queues().alter_known_queue(self.user, edit).await?;
             }
             Found::Topic(it) => {
                 let QueueEdit { name, set, unset, .. } = edit(&it.name, changes);
                 let edit = TopicEdit { name, set, unset, ..TopicEdit::default() };
-                self.node.broker.topics().alter_topic(self.user, &edit, dry_run).await?;
+                self.node.broker.topics().alter_known_topic(self.user, &edit, dry_run).await?;
             }
         }
         Ok(())

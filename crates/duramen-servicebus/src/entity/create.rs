@@ -166,7 +166,7 @@ pub(crate) async fn at_first_use(
     {
         let set = sessions.then(|| keys::SESSIONS.with("on")).into_iter().collect();
         queues
-            .alter_queue(
+            .alter_known_queue(
                 user,
                 QueueEdit {
                     name: full,

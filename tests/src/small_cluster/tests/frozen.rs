@@ -58,10 +58,10 @@ fn change_of_the_metadata_goes_to_the_next_leader() {
         let leader = client.admin().describe_cluster().await?.controller.unwrap().get();
         let mut admin = AdminServiceClient::new(channel(&env, leader % NODES + 1));
         let request = v1::CreateTopicRequest { name: "other".to_owned(), ..Default::default() };
-        admin.create_topic(request).await?;
+        let id = admin.create_topic(request).await?.into_inner().topic.unwrap().id;
         freeze(leader);
         let frozen = Instant::now();
-        let request = v1::DeleteTopicRequest { name: "other".to_owned(), ..Default::default() };
+        let request = v1::DeleteTopicRequest { name: "other".to_owned(), id };
         admin.delete_topic(request).await?;
         assert!(frozen.elapsed() < KEEPALIVE_TIMEOUT, "{:?}", frozen.elapsed());
         Ok(())

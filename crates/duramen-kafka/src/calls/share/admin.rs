@@ -34,8 +34,11 @@ pub(crate) fn list(context: &Context) -> impl Iterator<Item = ListedGroup> {
 /// deletion of a consumer group with its name must not remove it.
 pub(crate) async fn delete(context: &Context, group: &GroupName) -> Result<(), BrokerError> {
     let (broker, session, name) = (&context.broker, context.session(), group.as_str());
+    if broker.queues().known_queue(&session, name)?.is_some() {
+        broker.housekeeping().refresh_metadata().await?;
+    }
     let queue = broker.queues().known_queue(&session, name)?;
-    queue
+    let queue = queue
         .filter(|it| keys::RETRY.is(&it.settings, &Retry::AtOnce))
         .ok_or(BrokerError::Group(Refusal::UnknownGroup))?;
     let mut is_used = has_members(context, group);
@@ -45,7 +48,7 @@ pub(crate) async fn delete(context: &Context, group: &GroupName) -> Result<(), B
     if is_used {
         return Err(BrokerError::Group(Refusal::HasMembers));
     }
-    broker.queues().delete_queue(&session, name).await
+    broker.queues().delete_known_queue(&session, name, queue.id).await
 }
 
 /// Changes the settings of a group's queue. Setting a value creates a missing queue.
