@@ -19,7 +19,7 @@ use kafka_protocol::messages::alter_configs_request::AlterConfigsResource;
 use kafka_protocol::messages::delete_acls_request::DeleteAclsFilter;
 use kafka_protocol::messages::{AlterConfigsRequest, DeleteAclsRequest};
 use kafka_protocol::protocol::Request;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use crate::tier::harness::{Scene, play_with};
@@ -237,8 +237,12 @@ fn existing_topic_is_reported_without_a_majority() {
         send(scene, "node1", Call::CreateTopic).await.unwrap();
         turmoil::partition("node1", "node2");
         turmoil::partition("node1", "node3");
-        let refusal = send(scene, "node1", Call::CreateTopic).await.unwrap_err();
-        assert_eq!(refusal.code(), tonic::Code::AlreadyExists);
+        let asked = Instant::now();
+        for _ in 0..20 {
+            let refusal = send(scene, "node1", Call::CreateTopic).await.unwrap_err();
+            assert_eq!(refusal.code(), tonic::Code::AlreadyExists);
+        }
+        assert!(asked.elapsed() < Duration::from_secs(3), "only the first call waits");
     };
     play_with(3, |_| (), script);
 }

@@ -98,6 +98,8 @@ pub struct LocalNode {
     pub(crate) without_files: AtomicUsize,
     /// When the last refresh of the metadata began.
     pub(crate) refreshed_at: tokio::sync::Mutex<Option<Instant>>,
+    /// When `try_catch_up` last gave up.
+    pub(crate) gave_up_at: std::sync::Mutex<Option<Instant>>,
     /// The measurements of the free disk space.
     pub free_space: FreeSpace,
     pub(crate) channels: Channels,
@@ -117,6 +119,7 @@ impl LocalNode {
             free_space: FreeSpace::default(),
             channels: Channels::default(),
             refreshed_at: tokio::sync::Mutex::default(),
+            gave_up_at: std::sync::Mutex::default(),
             env,
             host,
             writer,

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use duramen_boxed::boxed;
+use duramen_env::panics::lock;
 use duramen_metadata::{Command, State};
 use duramen_types::{MetadataIndex, TopicId};
 use tokio::time::Instant;
@@ -46,7 +47,13 @@ pub async fn catch_up(local: &LocalNode) -> Result<(), MetadataError> {
 /// must learn that these exist even while the metadata has no majority.
 #[boxed]
 pub async fn try_catch_up(local: &LocalNode) {
-    drop(tokio::time::timeout(limits::TAKEN_NAME_WAIT, catch_up(local)).await);
+    // A request with many names must not wait for each of them.
+    if lock(&local.gave_up_at).is_some_and(|it| it.elapsed() < limits::TAKEN_NAME_WAIT) {
+        return;
+    }
+    if tokio::time::timeout(limits::TAKEN_NAME_WAIT, catch_up(local)).await.is_err() {
+        *lock(&local.gave_up_at) = Some(Instant::now());
+    }
 }
 
 /// Commits an empty command, at least `interval` after the last one, and waits for it. Calls that
