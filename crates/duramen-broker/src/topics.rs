@@ -183,7 +183,7 @@ impl Topics {
         } else {
             (Operation::AlterConfigs, Resource::Topic(&edit.name))
         };
-        catch_up(self.gate.admit(session, operation, resource)?).await?;
+        self.gate.catch_up_for(session, operation, resource).await?;
         self.alter_known_topic(session, edit, validate_only).await
     }
 

@@ -152,7 +152,7 @@ async fn store(
         Some(snapshot) => edit.set.extend([(key(name), snapshot.encode())]),
         None => edit.unset.push(key(name)),
     }
-    call.broker().topics().alter_topic(&call.session, &edit, false).await?;
+    call.broker().topics().alter_known_topic(&call.session, &edit, false).await?;
     Ok(())
 }
 

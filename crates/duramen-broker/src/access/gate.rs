@@ -112,6 +112,17 @@ impl Gate {
         self.admit_act(caller, (Operation::Alter, Resource::Cluster), act)
     }
 
+    /// Catches up with the metadata for a caller that may make a change. The change itself is audited.
+    pub(crate) async fn catch_up_for(
+        &self,
+        caller: &Caller,
+        operation: Operation,
+        resource: Resource<'_>,
+    ) -> Result<(), BrokerError> {
+        self.guard.authorize_quietly(caller, operation, resource)?;
+        Ok(duramen_node::catch_up(self.local()?).await?)
+    }
+
     /// Like [`Self::admit`], for calls that every authenticated caller may make.
     pub(crate) fn admit_user(&self, caller: &Caller) -> Result<&Arc<ServingNode>, BrokerError> {
         self.guard.authenticate(caller)?;

@@ -8,7 +8,7 @@ use duramen_metadata::{
     Command, Holder, Outcome, QUEUE_TOPICS_MAX, Queue, QueueChange, Refusal, Settings, State,
     Topic, WEIGHT_MAX,
 };
-use duramen_node::{catch_up, try_catch_up};
+use duramen_node::try_catch_up;
 use duramen_queue::keys;
 use duramen_queue::{Policy, Setting};
 use duramen_topology::names::EXCHANGE_PREFIX;
@@ -136,8 +136,7 @@ impl Queues {
         session: &Session,
         edit: QueueEdit,
     ) -> Result<QueueDefinition, BrokerError> {
-        let local = self.gate.admit(session, edit.operation(), Resource::Queue(&edit.name))?;
-        catch_up(local).await?;
+        self.gate.catch_up_for(session, edit.operation(), Resource::Queue(&edit.name)).await?;
         self.alter_known_queue(session, edit).await
     }
 
@@ -171,9 +170,8 @@ impl Queues {
     /// [`BrokerError`].
     #[boxed]
     pub async fn delete_queue(&self, session: &Session, name: &str) -> Result<(), BrokerError> {
-        let local = self.gate.admit(session, Operation::Delete, Resource::Queue(name))?;
-        catch_up(local).await?;
-        let id = local.metadata().state().queues().get(name).map(|it| it.id);
+        self.gate.catch_up_for(session, Operation::Delete, Resource::Queue(name)).await?;
+        let id = self.gate.local()?.metadata().state().queues().get(name).map(|it| it.id);
         let id = id.ok_or_else(|| BrokerError::UnknownQueue { name: shown(name) })?;
         self.delete_known_queue(session, name, id).await
     }

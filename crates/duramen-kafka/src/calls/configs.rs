@@ -217,15 +217,15 @@ async fn alter(
     let (session, name) = (context.session(), resource_name.as_str());
     let altered = async {
         authorize(context, Operation::AlterConfigs, resource_type, name)?;
+        if resource_type != TOPIC && resource_type != GROUP {
+            let reason = "only topics and groups have settings that clients can change";
+            return Err((code::INVALID_REQUEST, reason.to_owned()));
+        }
         context.broker.housekeeping().catch_up().await.map_err(|error| failure(&error))?;
         if resource_type == GROUP {
             // No setting of a group is a list, and `AlterConfigs` must not reset the settings of a
             // queue that Kafka's tools do not know. The plan therefore gets no current values.
             return share::admin::configure(context, name, plan(&[])?, validate_only).await;
-        }
-        if resource_type != TOPIC {
-            let reason = "only topics and groups have settings that clients can change";
-            return Err((code::INVALID_REQUEST, reason.to_owned()));
         }
         let found = context.broker.topics().topic_settings(&session, name);
         let topic = found.map_err(|error| failure(&error))?;
