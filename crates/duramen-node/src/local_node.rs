@@ -99,7 +99,7 @@ pub struct LocalNode {
     /// When the last refresh of the metadata began.
     pub(crate) refreshed_at: tokio::sync::Mutex<Option<Instant>>,
     /// When `try_catch_up` last gave up.
-    pub(crate) gave_up_at: std::sync::Mutex<Option<Instant>>,
+    pub(crate) gave_up_at: Mutex<Option<Instant>>,
     /// The measurements of the free disk space.
     pub free_space: FreeSpace,
     pub(crate) channels: Channels,
@@ -119,7 +119,7 @@ impl LocalNode {
             free_space: FreeSpace::default(),
             channels: Channels::default(),
             refreshed_at: tokio::sync::Mutex::default(),
-            gave_up_at: std::sync::Mutex::default(),
+            gave_up_at: Mutex::default(),
             env,
             host,
             writer,

@@ -119,8 +119,9 @@ impl Gate {
         operation: Operation,
         resource: Resource<'_>,
     ) -> Result<(), BrokerError> {
+        let local = self.local()?;
         self.guard.authorize_quietly(caller, operation, resource)?;
-        Ok(duramen_node::catch_up(self.local()?).await?)
+        Ok(duramen_node::catch_up(local).await?)
     }
 
     /// Like [`Self::admit`], for calls that every authenticated caller may make.
