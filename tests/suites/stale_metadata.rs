@@ -33,6 +33,7 @@ const LAG: Duration = Duration::from_millis(150);
 enum Call {
     CreateTopic,
     AlterTopic,
+    MakeTemporary,
     AddPartitions,
     DeleteTopic,
     CreateQueue,
@@ -45,9 +46,9 @@ enum Call {
     KafkaAlterConfigs,
 }
 
-/// Gives each client the certificate of a node, which may manage users.
+/// Gives each client a certificate with this name. That of a node may do everything.
 #[derive(Debug)]
-struct Trusting;
+struct Trusting(&'static str);
 
 impl Handshake for Trusting {
     fn certificate_expires_at_ms(&self) -> i64 {
@@ -60,15 +61,16 @@ impl Handshake for Trusting {
         address: IpAddr,
         _: Alpn,
     ) -> Boxed<'_, io::Result<(Connection, Remote)>> {
-        let names = vec![(NameKind::CommonName, "node1".to_owned())];
-        let certificate = Certificate { node: Some(1), names, expires_at_ms: i64::MAX };
+        let names = vec![(NameKind::CommonName, self.0.to_owned())];
+        let certificate =
+            Certificate { node: (self.0 == "node1").then_some(1), names, expires_at_ms: i64::MAX };
         Box::pin(async move { Ok((connection, Remote::encrypted(address, Some(certificate)))) })
     }
 }
 
 fn secure(options: &mut StartOptions) {
     options.node.security.mode = Mode::Enforce;
-    options.node.security.clients = Acceptor::default().with_handshake(Arc::new(Trusting));
+    options.node.security.clients = Acceptor::default().with_handshake(Arc::new(Trusting("node1")));
 }
 
 /// Unlike the SDK, this neither retries nor knows an index of the metadata.
@@ -90,6 +92,13 @@ async fn send(scene: &Scene, node: &str, call: Call) -> Result<(), Status> {
             let unset = vec!["retention.ms".to_owned()];
             let request = v1::AlterTopicRequest { name, unset, ..Default::default() };
             admin.alter_topic(request).await.map(drop)
+        }
+        Call::MakeTemporary => {
+            let set = [("label.amqp.temporary".to_owned(), "true".to_owned())].into();
+            admin
+                .alter_topic(v1::AlterTopicRequest { name, set, ..Default::default() })
+                .await
+                .map(drop)
         }
         Call::AddPartitions => {
             let request =
@@ -115,7 +124,7 @@ async fn send(scene: &Scene, node: &str, call: Call) -> Result<(), Status> {
                 user: "ann".to_owned(),
                 kind: v1::ResourceKind::Topic.into(),
                 name,
-                operation: v1::AclOperation::Read.into(),
+                operation: v1::AclOperation::AlterConfigs.into(),
                 ..Default::default()
             };
             security.add_acls(v1::AclList { acls: vec![acl] }).await.map(drop)
@@ -159,24 +168,30 @@ async fn reset_settings(scene: &Scene, node: &str) -> Result<(), Status> {
     if result.error_code == 0 { Ok(()) } else { Err(Status::unknown(format!("{result:?}"))) }
 }
 
+/// Sends a call to a node that has not seen the `missed` ones yet.
+async fn send_behind(scene: &Scene, missed: &[Call], call: Call) -> Result<(), Status> {
+    let others = ["node1", "node2", "node3"];
+    others.iter().for_each(|it| turmoil::hold(*it, "node4"));
+    for change in missed {
+        // Some calls wait for all nodes after their commit.
+        let sent = tokio::time::timeout(LAG, send(scene, "node1", *change)).await;
+        assert!(!matches!(sent, Ok(Err(_))), "{change:?}: {sent:?}");
+    }
+    let arrival = async {
+        sleep(LAG).await;
+        others.iter().for_each(|it| turmoil::release(*it, "node4"));
+    };
+    let (result, ()) = tokio::join!(send(scene, "node4", call), arrival);
+    result
+}
+
 /// Checks that a call succeeds on a node that has seen the `known` calls, but not the `missed` ones.
 fn succeeds_behind(known: &'static [Call], missed: &'static [Call], call: Call) {
     let script = async move |scene: &Scene| {
         for earlier in known {
             send(scene, "node4", *earlier).await.expect("the cluster is healthy");
         }
-        let others = ["node1", "node2", "node3"];
-        others.iter().for_each(|it| turmoil::hold(*it, "node4"));
-        for change in missed {
-            // Some calls wait for all nodes after their commit.
-            let sent = tokio::time::timeout(LAG, send(scene, "node1", *change)).await;
-            assert!(!matches!(sent, Ok(Err(_))), "{change:?}: {sent:?}");
-        }
-        let arrival = async {
-            sleep(LAG).await;
-            others.iter().for_each(|it| turmoil::release(*it, "node4"));
-        };
-        let (result, ()) = tokio::join!(send(scene, "node4", call), arrival);
+        let result = send_behind(scene, missed, call).await;
         assert!(result.is_ok(), "{call:?} after {missed:?}: {result:?}");
         if matches!(call, Call::DeleteTopic | Call::DeleteQueue | Call::DeleteUser) {
             assert!(send(scene, "node4", call).await.is_err(), "{call:?} has had no effect");
@@ -245,4 +260,23 @@ fn existing_topic_is_reported_without_a_majority() {
         assert!(asked.elapsed() < Duration::from_secs(3), "only the first call waits");
     };
     play_with(3, |_| (), script);
+}
+
+#[test]
+fn label_that_lets_a_node_delete_a_new_topic_needs_the_right_to_delete() {
+    let configure = |options: &mut StartOptions| {
+        secure(options);
+        if options.node.id.get() == 4 {
+            options.node.security.clients =
+                Acceptor::default().with_handshake(Arc::new(Trusting("ann")));
+        }
+    };
+    let script = async |scene: &Scene| {
+        send(scene, "node1", Call::AddAcl).await.unwrap();
+        let refusal =
+            send_behind(scene, &[Call::CreateTopic], Call::MakeTemporary).await.unwrap_err();
+        assert_eq!(refusal.code(), tonic::Code::PermissionDenied, "{refusal:?}");
+        send(scene, "node4", Call::AlterTopic).await.unwrap();
+    };
+    play_with(4, configure, script);
 }
