@@ -140,7 +140,10 @@ impl Sum {
             what: format!("seed {seed}: {}", problems.join("; ")),
             repeat: sweep.repeat(1, seed),
         };
-        progress(format_args!("FAILED: {}", finding.what));
+        // The output of a passing test must not look like a failure.
+        if !cfg!(test) {
+            progress(format_args!("FAILED: {}", finding.what));
+        }
         self.findings.push(finding);
     }
 
