@@ -137,8 +137,9 @@ pub(crate) fn read(disk: &dyn Disk, path: &Path, owner: LogIdentity) -> io::Resu
         Err(error) => return Err(error),
     };
     let len = file.len()?;
-    if len <= CHUNK_BYTES as u64 {
-        let bytes = Bytes::from(file.read_bytes(0, CHUNK_BYTES)?);
+    if let Ok(len @ ..=CHUNK_BYTES) = usize::try_from(len) {
+        // A replica keeps a slice of this buffer, so it must not be larger than the file.
+        let bytes = Bytes::from(file.read_bytes(0, len)?);
         let payload = open(&bytes, owner)?;
         return Ok(Some(bytes.slice_ref(payload)));
     }
@@ -273,6 +274,14 @@ mod tests {
         assert_eq!(read(&RealDisk, &path, OWNER).unwrap().unwrap(), &b"ring"[..]);
         let other = LogIdentity { replica: ReplicaId::new(9), ..OWNER };
         read(&RealDisk, &path, other).unwrap_err();
+    }
+
+    #[test]
+    fn small_file_holds_no_spare_memory() {
+        let dir = tempfile::tempdir().unwrap();
+        write(&RealDisk, dir.path(), OWNER, "f", b"ring").unwrap();
+        let payload = read(&RealDisk, &dir.path().join("f"), OWNER).unwrap().unwrap();
+        assert_eq!(payload.try_into_mut().unwrap().capacity(), 4);
     }
 
     #[test]
