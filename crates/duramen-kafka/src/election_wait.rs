@@ -13,20 +13,25 @@ use crate::limits::{ELECTION_WAIT, ELECTION_WAIT_REST};
 /// The waits of one connection.
 #[derive(Debug, Default)]
 pub(crate) struct ElectionWait {
-    /// When a wait last ended without a coordinator.
-    failed: Mutex<Option<Instant>>,
+    /// When a wait last ended without a coordinator, and for which key.
+    failed: Mutex<Option<(Instant, String)>>,
 }
 
 impl ElectionWait {
     /// Whether a request that has found no coordinator since `asked` should look again. Remembers a
     /// wait that has failed.
-    pub(crate) fn continues(&self, asked: Instant, now: Instant) -> bool {
+    pub(crate) fn continues(&self, key: &str, asked: Instant, now: Instant) -> bool {
         let mut failed = lock(&self.failed);
-        if failed.is_some_and(|at| now < at + ELECTION_WAIT_REST) {
+        if failed.as_ref().is_some_and(|(at, _)| now < *at + ELECTION_WAIT_REST) {
             return false;
         }
-        *failed = (now >= asked + ELECTION_WAIT).then_some(now);
+        *failed = (now >= asked + ELECTION_WAIT).then(|| (now, key.to_owned()));
         failed.is_none()
+    }
+
+    /// Records that a key has a coordinator. If its wait has failed, requests wait again from now on.
+    pub(crate) fn note_found(&self, key: &str) {
+        lock(&self.failed).take_if(|(_, failed)| failed == key);
     }
 }
 
@@ -37,12 +42,24 @@ mod tests {
     #[test]
     fn shard_without_a_majority_rarely_blocks_a_connection() {
         let (wait, start) = (ElectionWait::default(), Instant::now());
-        assert!(wait.continues(start, start + ELECTION_WAIT / 2));
+        assert!(wait.continues("key", start, start + ELECTION_WAIT / 2));
         let end = start + ELECTION_WAIT;
-        assert!(!wait.continues(start, end));
+        assert!(!wait.continues("key", start, end));
         let soon = end + ELECTION_WAIT_REST / 2;
-        assert!(!wait.continues(soon, soon));
+        assert!(!wait.continues("key", soon, soon));
         let later = end + ELECTION_WAIT_REST;
-        assert!(wait.continues(later, later));
+        assert!(wait.continues("key", later, later));
+    }
+
+    #[test]
+    fn election_after_an_outage_is_awaited() {
+        let wait = ElectionWait::default();
+        let start = Instant::now();
+        let end = start + ELECTION_WAIT;
+        assert!(!wait.continues("key", start, end));
+        wait.note_found("other");
+        assert!(!wait.continues("key", end, end));
+        wait.note_found("key");
+        assert!(wait.continues("key", end, end));
     }
 }

@@ -81,11 +81,14 @@ async fn coordinator(context: &Context, key: String, kind: i8, asked: Instant) -
             _ => return refused(key, code::INVALID_REQUEST, "this kind has no coordinator".into()),
         };
         let is_electing = matches!(found, Err(BrokerError::NoLeader));
-        if !is_electing || !context.election_wait.continues(asked, Instant::now()) {
+        if !is_electing || !context.election_wait.continues(&key, asked, Instant::now()) {
             break found;
         }
         sleep(limits::ELECTION_RETRY).await;
     };
+    if found.is_ok() {
+        context.election_wait.note_found(&key);
+    }
     match found {
         // librdkafka retries after other codes until its call times out.
         Err(error @ BrokerError::Plan(PlanError::LevelTooLow { .. })) => {
