@@ -8,7 +8,7 @@
 //! future is `Send`, which is slow for one that refers to a node's state.
 
 use proc_macro::TokenStream;
-use quote::{ToTokens as _, quote};
+use quote::{ToTokens as _, quote, quote_spanned};
 use syn::visit_mut::{self, VisitMut};
 use syn::{Ident, ItemFn, Lifetime, ReceiverKind, ReturnType, parse_macro_input, parse_quote};
 
@@ -31,9 +31,14 @@ pub fn boxed(_options: TokenStream, item: TokenStream) -> TokenStream {
     signature.output = parse_quote! {
         -> ::std::pin::Pin<Box<dyn ::std::future::Future<Output = #output> + Send + 'call>>
     };
-    let (names, body) = (arguments.names, &function.block.stmts);
+    let names = arguments.names;
+    let body = &function.block.stmts;
     // A block captures only what it names, and would drop the other arguments before it runs.
-    function.block.stmts = parse_quote!(Box::pin(async move { #(let _ = &#names;)* #(#body)* }));
+    let captures = quote!(#(let _ = &#names;)*);
+    // Coverage counts only a block with a position in the source.
+    let future =
+        quote_spanned!(function.block.brace_token.span=> async move { #captures #(#body)* });
+    function.block.stmts = parse_quote!(Box::pin(#future));
     function.into_token_stream().into()
 }
 
