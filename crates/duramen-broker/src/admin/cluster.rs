@@ -194,7 +194,7 @@ impl Admin {
         let local = self.gate.admit_operator(session, &format!("remove node {node}"))?;
         let reports = reports::collect(local).await;
         // Another node may just have started or cancelled a removal.
-        local.writer.propose_harmless(&Command::MarkFormed(Vec::new())).await?;
+        duramen_node::catch_up(local).await?;
         let state = local.metadata().state().clone();
         let command = plan_remove_node(&state, node, &local.nodes_down(&state))?;
         let Some(command) = command else { return Ok(state.applied()) };
