@@ -24,7 +24,7 @@ use duramen_types::NodeId;
 
 use self::bucket::Bucket;
 pub use self::catalogs::CatalogStatus;
-pub(crate) use self::expiry::holding_message;
+pub(crate) use self::expiry::{holding_message, is_all_expired};
 use self::health::Health;
 pub(crate) use self::job::ReplicaTier;
 pub use self::status::TierStatus;

@@ -31,7 +31,7 @@ pub(crate) fn kind_from_wire(kind: u32, gap_end: Option<u64>) -> Option<FrameKin
 
 /// Whether applying a frame requires its payload and not only its header.
 pub(crate) fn apply_needs_payload(kind: FrameKind) -> bool {
-    matches!(kind, FrameKind::Internal(MEMBERSHIP | COMMAND | LOG_START))
+    matches!(kind, FrameKind::Internal(MEMBERSHIP | COMMAND | LOG_START | TIER))
 }
 
 /// Converts a frame to an entry.

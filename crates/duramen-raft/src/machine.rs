@@ -11,7 +11,8 @@ use duramen_env::panics::lock;
 use duramen_env::planted::{Planted, is_planted};
 use duramen_log::{Frame, FrameKind};
 use duramen_partition::kinds;
-use duramen_types::MetadataIndex;
+use duramen_partition::tier::Change;
+use duramen_types::{LogIndex, MetadataIndex};
 use futures::{Stream, StreamExt as _};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 
@@ -73,7 +74,16 @@ impl Machine {
                     self.at.membership = StoredMembership::new(Some(id), membership.clone());
                 }
             }
-            FrameKind::Internal(entry::LOG_START) => self.move_log_start(frame),
+            FrameKind::Internal(entry::LOG_START) => {
+                if let Some(target) = kinds::decode_log_start(&frame.payload) {
+                    self.move_log_start(frame, target);
+                }
+            }
+            FrameKind::Internal(entry::TIER) => {
+                if let Some(Change::Trim(_, target, _)) = Change::decode(&frame.payload) {
+                    self.move_log_start(frame, target);
+                }
+            }
             FrameKind::Data
             | FrameKind::Internal(
                 entry::BLANK
@@ -82,8 +92,7 @@ impl Machine {
                 | entry::LEDGER
                 | entry::RESTORED
                 | entry::COMPACT
-                | entry::TRANSACTION
-                | entry::TIER,
+                | entry::TRANSACTION,
             ) => {}
             FrameKind::Internal(kind) => {
                 return Err(self.replica.bad_entry(NewerVersion::of_entry(kind).into()));
@@ -95,11 +104,8 @@ impl Machine {
         Ok(Applied { base_offset, append_time, outcome, rejected, index })
     }
 
-    fn move_log_start(&self, frame: &Frame) {
-        if let Some(target) = kinds::decode_log_start(&frame.payload)
-            && target > self.replica.log.start().first_index
-            && target <= frame.header.index
-        {
+    fn move_log_start(&self, frame: &Frame, target: LogIndex) {
+        if target > self.replica.log.start().first_index && target <= frame.header.index {
             self.replica.set_log_start_target(target);
         }
     }

@@ -3,8 +3,9 @@
 use duramen_client::{Offset, Start};
 use duramen_env::store::{StoreCall, StoreFault};
 use duramen_tests::tiered::objects;
+use duramen_types::FeatureLevel;
 
-use super::harness::{FIRST, TOPIC, pass, play, until};
+use super::harness::{FIRST, Scene, TOPIC, pass, play, play_with, until};
 
 #[test]
 fn retention_by_size_deletes_nothing_early_after_an_election() {
@@ -42,14 +43,52 @@ fn total_retention_frees_the_disk_during_an_outage() {
     });
 }
 
+/// Retention passes an upload in flight, and is lifted before the upload is committed.
+async fn trim_during_an_upload(scene: &Scene) {
+    scene.write_cold(0..2).await;
+    scene.set("retention.ms", "1000").await.unwrap();
+    scene.reach(|it| it.log_start_offset.get() == 2).await;
+    scene.set("retention.ms", "-1").await.unwrap();
+    let puts = scene.store.counts().puts;
+    scene.delay(15_000);
+    scene.write(2..3).await;
+    until(|| scene.store.counts().puts > puts).await;
+    scene.delay(0);
+    scene.write(3..8).await;
+    scene.set("retention.ms", "1000").await.unwrap();
+    scene.cool(8).await;
+    scene.set("retention.ms", "-1").await.unwrap();
+    scene.write_cold(8..10).await;
+}
+
 #[test]
 fn gap_drops_no_object() {
+    play_with(
+        1,
+        |options| options.node.level = FeatureLevel::THIRTEEN,
+        async |scene| {
+            scene.create(1, &[]).await.unwrap();
+            trim_during_an_upload(scene).await;
+            assert_eq!(scene.read(Start::First).await, [2, 8, 9]);
+        },
+    );
+}
+
+#[test]
+fn late_upload_brings_no_deleted_record_back() {
     play(1, async |scene| {
-        // Retention passes an upload in flight, and is lifted before the upload is committed.
-        scene.write_cold(0..2).await;
-        scene.set("retention.ms", "1000").await.unwrap();
-        scene.reach(|it| it.log_start_offset.get() == 2).await;
-        scene.set("retention.ms", "-1").await.unwrap();
+        trim_during_an_upload(scene).await;
+        assert_eq!(scene.read(Start::First).await, [8, 9]);
+    });
+}
+
+#[test]
+fn raised_retention_brings_no_deleted_record_back() {
+    play(3, async |scene| {
+        // An object does not expire before its records have left the disk.
+        scene.set("local.retention.ms", "-2").await.unwrap();
+        scene.write(0..2).await;
+        scene.reach(|it| it.tier_end_offset.get() == 2).await;
         let puts = scene.store.counts().puts;
         scene.delay(15_000);
         scene.write(2..3).await;
@@ -57,10 +96,12 @@ fn gap_drops_no_object() {
         scene.delay(0);
         scene.write(3..8).await;
         scene.set("retention.ms", "1000").await.unwrap();
-        scene.cool(8).await;
+        scene.reach(|it| it.log_start_offset.get() == 8).await;
         scene.set("retention.ms", "-1").await.unwrap();
-        scene.write_cold(8..10).await;
-        assert_eq!(scene.read(Start::First).await, [2, 8, 9]);
+        scene.change_leader().await;
+        scene.write(8..10).await;
+        scene.reach(|it| it.tier_end_offset.get() == 10).await;
+        assert_eq!(scene.read(Start::First).await, [8, 9]);
     });
 }
 

@@ -22,7 +22,10 @@ const CALLS: [(&str, &[&str]); 12] = [
     ("Proposal::LogStart", &[]),
     ("Proposal::Compact", &[]),
     ("Proposal::Tier", &[]),
-    ("commit_tier", &["duramen-broker/src/deletion/objects.rs", "duramen-broker/src/tier/job.rs"]),
+    (
+        "commit_tier",
+        &[CONFIRMED, "duramen-broker/src/deletion/objects.rs", "duramen-broker/src/tier/job.rs"],
+    ),
     ("trigger_purge", &[]),
     // The removal of a replica from the metadata is final.
     (

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use duramen_metadata::{CompactionConfig, Queue, State, TierConfig, TopicConfig};
 use duramen_node::OpenReplica;
+use duramen_raft::tier::Change;
 use duramen_raft::{CompactionPlan, ProposeError, RaftGroup, TrimTarget};
 use duramen_types::{LedgerId, LogIndex, Offset, Term, TopicId, TopicPartition};
 
@@ -57,6 +58,19 @@ impl Confirmed<Trim> {
     pub(crate) async fn commit(&self, target: TrimTarget, term: Term) -> Result<(), ProposeError> {
         assert!(target.index <= self.bound, "{target:?} is not confirmed");
         self.handle.group.propose_log_start(target.index, term).await
+    }
+
+    /// Commits a new log start at the offset `start`, and drops the objects before it in the same entry.
+    pub(crate) async fn commit_with_objects(
+        &self,
+        target: TrimTarget,
+        start: Offset,
+        term: Term,
+    ) -> Result<(), ProposeError> {
+        assert!(target.index <= self.bound, "{target:?} is not confirmed");
+        let group = &self.handle.group;
+        let generation = group.tier().map_or(0, |it| it.generation);
+        group.commit_tier(&Change::Trim(generation, target.index, start), term).await
     }
 }
 

@@ -3,8 +3,14 @@
 use duramen_env::planted::{Planted, is_planted};
 use duramen_env::rare::Rare;
 use duramen_log::SegmentInfo;
+use duramen_queue::Ledgers;
 use duramen_raft::RaftGroup;
-use duramen_types::{LogIndex, Offset};
+use duramen_types::{FeatureLevel, LogIndex, Offset};
+
+use crate::access::serving_node::ServingNode;
+use crate::deletion::Trim;
+use crate::queues::carry::queues_of;
+use crate::tier::is_all_expired;
 
 /// Returns the first index to keep. `total` and `local` are the bounds of both retentions. A client has
 /// deleted the records before `first_offset`.
@@ -25,6 +31,23 @@ pub(super) fn bound(
     Rare::RetentionPassesUploads.reach();
     // Later records exceed the total retention, so it keeps no object either.
     uploaded.max(before(&segments, total, first_needed(group, first_offset)))
+}
+
+/// Whether a trim up to `start` passes the uploads, and may drop the objects too. If they stayed, a
+/// raised retention would bring their records back, followed by a gap.
+pub(super) fn drops_objects(local: &ServingNode, trim: &Trim, start: Offset) -> bool {
+    let group = &trim.handle.group;
+    if trim.tier.is_none()
+        || start <= group.uploaded_end()
+        || local.metadata().level() < FeatureLevel::FOURTEEN
+    {
+        return false;
+    }
+    // A queue may have been created or reset after the plan.
+    let known = group.with_ledgers(Ledgers::metadata_index);
+    queues_of(local, trim.id).iter().all(|(ledger, _)| ledger.get() <= known.get())
+        && start <= first_needed(group, local.first_offset(trim.id))
+        && is_all_expired(local, trim.id, group)
 }
 
 /// Returns the first record that a queue needs, unless its message can be copied from the disk.

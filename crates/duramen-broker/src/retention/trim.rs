@@ -247,7 +247,12 @@ async fn execute(
     if trim.has_lost_uploads() || !trim.is_allowed(&local.metadata().state()) {
         return Ok(());
     }
-    trim.commit(target, term).await.map_err(TrimError::Commit)?;
+    let committed = if tiered::drops_objects(local, trim, carry.start_offset) {
+        trim.commit_with_objects(target, carry.start_offset, term).await
+    } else {
+        trim.commit(target, term).await
+    };
+    committed.map_err(TrimError::Commit)?;
     if target.bytes == 0 {
         Rare::AppendTimeIsCorrected.reach();
         tracing::info!(partition = %id, "corrected an append time that was in the future");

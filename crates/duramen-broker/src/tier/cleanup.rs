@@ -75,10 +75,12 @@ impl Job {
     /// Deletes the objects that were never committed and never can be. Any applied list proves that.
     async fn sweep(&self) -> Result<(), TierError> {
         let list = self.handle.group.tier().unwrap_or_default();
-        let is_decided = |key: &str| Name::parse(key).is_some_and(|name| list.decides(&name));
+        let is_passed = |key: &str| Name::parse(key).is_some_and(|name| list.has_passed(&name));
+        let is_decided =
+            |key: &str| is_passed(key) || Name::parse(key).is_some_and(|name| list.decides(&name));
         let mut keys =
             requests::keys(self.bucket.store(), &self.owner().prefix(), &is_decided).await?;
-        if !has_repeated_upload(&keys) {
+        if !keys.iter().any(|key| is_passed(key)) && !has_repeated_upload(&keys) {
             return Ok(());
         }
         let (items, mut errors) = requests::walk(self.bucket.store(), &list).await;
@@ -95,8 +97,8 @@ impl Job {
     }
 }
 
-/// Whether two objects overlap, or two pages were written at one offset. An orphan always has such a
-/// successor, so the list's pages need not be read otherwise.
+/// Whether two objects overlap, or two pages were written at one offset. An orphan within the list always
+/// has such a successor, so the list's pages need not be read otherwise.
 fn has_repeated_upload(keys: &[String]) -> bool {
     let mut names: Vec<Name> = keys.iter().filter_map(|key| Name::parse(key)).collect();
     names.sort_by_key(|name| name.base);

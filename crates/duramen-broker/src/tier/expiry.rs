@@ -187,6 +187,14 @@ fn retained(
     Keep { expiry, bytes, first_offset, needed: list.end }
 }
 
+/// Whether the settings keep none of the objects, regardless of queues and disks.
+pub(crate) fn is_all_expired(local: &ServingNode, id: TopicPartition, group: &RaftGroup) -> bool {
+    let Some(topic) = local.metadata().state().topic_by_id(id.topic).cloned() else { return false };
+    let list = group.tier().unwrap_or_default();
+    let keep = retained(local, &topic, id, group, &list);
+    !list.items.iter().any(|item| list.keeps(item, &keep))
+}
+
 /// Returns the first message of a backlog that keeps the oldest object beyond its retention.
 pub(crate) fn holding_message(
     local: &ServingNode,

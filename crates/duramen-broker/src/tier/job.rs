@@ -100,7 +100,10 @@ pub(super) async fn commit(
     change: Change,
     term: Term,
 ) -> Result<(), BrokerError> {
-    let drops = matches!(change, Change::Expire(..) | Change::ExpireAll(..) | Change::Clear(_));
+    let drops = matches!(
+        change,
+        Change::Expire(..) | Change::ExpireAll(..) | Change::Clear(_) | Change::Trim(..)
+    );
     assert!(!drops, "{change:?} is not confirmed");
     let committed = timeout(limits::LEADER_CALL_TIMEOUT, group.commit_tier(&change, term)).await;
     Ok(committed.map_err(|_| BrokerError::UnknownOutcome)??)

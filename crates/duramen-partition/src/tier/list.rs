@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use duramen_types::{Offset, Timestamp};
+use duramen_types::{LogIndex, Offset, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{Item, Name, Span};
@@ -16,7 +16,7 @@ pub(super) const PAGE_ITEMS: usize = 32;
 pub struct List {
     /// How often the tier was switched off. Within a generation, both ends only grow.
     pub generation: u32,
-    /// One past the last uploaded record.
+    /// One past the last record that was uploaded, or has expired before its upload.
     pub end: Offset,
     /// The first object that is kept. The first page may also list expired ones.
     pub oldest: Option<Item>,
@@ -45,7 +45,7 @@ impl Retired {
     }
 }
 
-/// The payload of a `TIER` entry. A change that does not fit the list has no effect.
+/// The payload of a `TIER` entry. A change that does not fit the list leaves it as it is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
     /// Adds a verified object at the end, and perhaps replaces some items with their page.
@@ -60,6 +60,9 @@ pub enum Change {
     Deleted(Retired),
     /// Takes the list of another cluster, if it ends where the log does.
     Adopt(Box<List>),
+    /// Moves the log start to this index and offset. If that passes the end of this generation, drops
+    /// all objects and continues there. Needs feature level 14.
+    Trim(u32, LogIndex, Offset),
 }
 
 /// What retention keeps in the tier.
@@ -135,6 +138,15 @@ impl List {
             && name.end > self.offsets().start
     }
 
+    /// Whether an object lies before this applied list, although all retired ones are deleted. A trim has
+    /// then overtaken its upload.
+    #[must_use]
+    pub fn has_passed(&self, name: &Name) -> bool {
+        self.retired.is_none()
+            && name.generation == self.generation
+            && name.end <= self.offsets().start
+    }
+
     pub(super) fn is_valid(&self) -> bool {
         let Some(oldest) = &self.oldest else { return self.items.is_empty() };
         Span::join(self.items.iter().map(|it| it.span))
@@ -161,6 +173,12 @@ impl List {
             {
                 (next.oldest, next.items) = (None, Vec::new());
                 true
+            }
+            Change::Trim(generation, _, start)
+                if generation == self.generation && start > self.end =>
+            {
+                next = Self { generation, end: start, retired: self.retired, ..Self::default() };
+                self.oldest.is_some()
             }
             Change::Clear(generation) if generation == self.generation => {
                 let generation = generation.checked_add(1)?;

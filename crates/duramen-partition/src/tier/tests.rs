@@ -30,6 +30,7 @@ fn tier_formats_keep_their_bytes() {
     assert_eq!(hex(&encode_page(&[first], &first).unwrap().1), format!("0101{item}"));
     assert_eq!(hex(&Change::ExpireAll(4, Offset::new(5)).encode()), "01020405");
     assert_eq!(hex(&Change::Adopt(Box::default()).encode()), "01050000000000");
+    assert_eq!(hex(&Change::Trim(4, LogIndex::new(3), Offset::new(5)).encode()), "0106040305");
     assert!(
         first.key().ends_with("/0/0-00000000000000000000-00000000000000000010-0000000000000007")
     );
@@ -74,6 +75,22 @@ fn only_dropped_objects_are_retired() {
     assert_eq!(apply(&cleared, upload(&full)), None);
     let rest = apply(&cleared, Change::Deleted(retired)).unwrap().retired.unwrap();
     assert!(rest.contains(&full.items[2].name) && !rest.contains(&object(&cleared).0.name));
+}
+
+#[test]
+fn trim_drops_the_objects_only_if_it_passes_them_all() {
+    let full = list(3);
+    let trim = |generation, start| {
+        apply(&full, Change::Trim(generation, LogIndex::ZERO, Offset::new(start)))
+    };
+    assert_eq!([trim(0, 30), trim(1, 40)], [None, None]);
+    let trimmed = trim(0, 40).unwrap();
+    assert_eq!(trimmed.offsets(), Offset::new(40)..Offset::new(40));
+    assert_eq!(apply(&trimmed, upload(&full)), None);
+    assert!(!trimmed.has_passed(&full.items[0].name), "a catalog may still name it");
+    let cleaned = apply(&trimmed, Change::Deleted(trimmed.retired.unwrap())).unwrap();
+    assert!(cleaned.has_passed(&object(&full).0.name));
+    assert!(!cleaned.has_passed(&object(&cleaned).0.name));
 }
 
 #[test]
