@@ -71,15 +71,15 @@ pub static VIRTUAL_NANOS: AtomicU64 = AtomicU64::new(0);
 /// Any failure of a simulated host or client.
 pub type SimError = Box<dyn std::error::Error>;
 
-/// Returns the plan of a seed as one line.
+/// Returns the plan of a seed as text.
 #[must_use]
 pub fn describe(seed: u64, preset: &Preset) -> String {
-    format!("{:?}", Plan::draw(seed, preset))
+    format!("{:#?}", Plan::draw(seed, preset))
 }
 
-/// Runs one seed. `keep_trace` keeps its events.
+/// Runs one seed. `prints_trace` prints its events as they happen.
 #[must_use]
-pub fn run(seed: u64, preset: &Preset, keep_trace: bool) -> Outcome {
+pub fn run(seed: u64, preset: &Preset, prints_trace: bool) -> Outcome {
     let plan = Plan::draw(seed, preset);
     if plan.has(Load::DifferentNodes) {
         return match crate::different_nodes::run(seed) {
@@ -88,11 +88,14 @@ pub fn run(seed: u64, preset: &Preset, keep_trace: bool) -> Outcome {
         };
     }
     duramen_raft::seed_elections(plan.seed);
-    let world = World::new(plan, keep_trace);
+    let world = World::new(plan, prints_trace);
     world.note(format_args!("{:?}", world.plan));
     let hearing = Rc::clone(&world);
     duramen_env::witness::set_witness(Some(Box::new(move |group, replica, event| {
-        hearing.note(format_args!("{replica} of {group} {event:?}"));
+        match hearing.witness.borrow().node_of(group, replica) {
+            Some(node) => hearing.note(format_args!("node{node} of {group} {event:?}")),
+            None => hearing.note(format_args!("{replica} of {group} {event:?}")),
+        }
         let heard = hearing.witness.borrow_mut().hear(group, replica, event);
         if let Err(broken) = heard {
             hearing.violated(broken);
@@ -237,7 +240,6 @@ fn outcome(world: &World, losses: Losses) -> Outcome {
     Outcome {
         seed: world.plan.seed,
         findings: world.violations(),
-        trace: trace.lines.clone(),
         trace_hash: trace.hash(),
         figures,
     }

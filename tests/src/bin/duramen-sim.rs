@@ -153,12 +153,9 @@ fn run(arguments: &Run, preset: &Preset) -> Result<ExitCode, String> {
         return print(&simulation::describe(seed, preset)).map(|()| ExitCode::SUCCESS);
     }
     let outcome = simulation::run(seed, preset, arguments.trace);
-    for line in &outcome.trace {
-        print(line)?;
-    }
     let mut json = outcome.to_json();
     json["cpu_ms"] = cpu_ms().into();
-    if arguments.json || !arguments.trace || outcome.trace.is_empty() {
+    if arguments.json || !arguments.trace {
         print(&if arguments.json { json.to_string() } else { format!("{json:#}") })?;
     }
     for finding in &outcome.findings {

@@ -15,9 +15,7 @@ pub struct Outcome {
     pub seed: u64,
     /// Violations of guarantees; empty if the run passed.
     pub findings: Vec<String>,
-    /// All events with their simulated time in milliseconds, if requested.
-    pub trace: Vec<String>,
-    /// The hash of all events, even if they are not stored.
+    /// The hash of all events, even if they are not printed.
     pub trace_hash: u64,
     /// The counters of the run.
     pub figures: RunFigures,
@@ -132,7 +130,7 @@ impl RunFigures {
 }
 
 impl Outcome {
-    /// Converts the outcome to JSON, without the trace.
+    /// Converts the outcome to JSON.
     #[must_use]
     pub fn to_json(&self) -> Value {
         json!({
@@ -151,7 +149,6 @@ impl Outcome {
         Some(Self {
             seed: value["seed"].as_u64()?,
             findings: findings.filter_map(|text| Some(text.as_str()?.to_owned())).collect(),
-            trace: Vec::new(),
             trace_hash: u64::from_str_radix(hash, 16).ok()?,
             figures: RunFigures::from_json(&value["figures"]),
         })
@@ -180,8 +177,7 @@ mod tests {
             ..RunFigures::default()
         };
         let findings = vec!["lost".to_owned()];
-        let outcome =
-            Outcome { seed: 7, findings, trace: Vec::new(), trace_hash: u64::MAX, figures };
+        let outcome = Outcome { seed: 7, findings, trace_hash: u64::MAX, figures };
         let back = Outcome::from_json(&outcome.to_json()).unwrap();
         assert_eq!(back.figures, outcome.figures);
         assert_eq!((back.seed, back.trace_hash), (7, u64::MAX));

@@ -48,6 +48,12 @@ impl Sweep {
         words.extend(self.preset.options());
         words.join(" ")
     }
+
+    fn trace(&self, seed: u64) -> String {
+        let mut words = vec![format!("{} run {seed} --trace", self.program.display())];
+        words.extend(self.preset.options());
+        words.join(" ")
+    }
 }
 
 /// The combined results of all seeds so far.
@@ -138,7 +144,7 @@ impl Sum {
         }
         let finding = Finding {
             what: format!("seed {seed}: {}", problems.join("; ")),
-            repeat: sweep.repeat(1, seed),
+            repeat: sweep.trace(seed),
         };
         // The output of a passing test must not look like a failure.
         if !cfg!(test) {

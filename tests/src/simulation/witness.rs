@@ -65,6 +65,11 @@ struct ReplicaBook {
 }
 
 impl Witness {
+    /// Returns the node that has opened a replica.
+    pub(super) fn node_of(&self, group: &str, replica: ReplicaId) -> Option<NodeId> {
+        self.groups.get(group)?.replicas.get(&replica)?.node
+    }
+
     /// Records an event.
     ///
     /// # Errors

@@ -4,6 +4,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
+use std::io::Write as _;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -98,8 +99,7 @@ impl Flipped {
 
 /// The events of a run, one per line.
 pub(super) struct Trace {
-    keep: bool,
-    pub(super) lines: Vec<String>,
+    is_printed: bool,
     hash: Xxh3,
 }
 
@@ -163,8 +163,8 @@ pub(super) struct World {
 }
 
 impl World {
-    pub(super) fn new(plan: Plan, keep_trace: bool) -> Rc<Self> {
-        let trace = Trace { keep: keep_trace, lines: Vec::new(), hash: Xxh3::new() };
+    pub(super) fn new(plan: Plan, prints_trace: bool) -> Rc<Self> {
+        let trace = Trace { is_printed: prints_trace, hash: Xxh3::new() };
         let operators = 1 + usize::from(plan.has(Load::Group));
         Rc::new(Self {
             producing: Cell::new(plan.producers.len() + usize::from(plan.has(Load::Kafka))),
@@ -224,8 +224,9 @@ impl World {
         let mut trace = self.trace.borrow_mut();
         trace.hash.update(line.as_bytes());
         trace.hash.update(b"\n");
-        if trace.keep {
-            trace.lines.push(line);
+        if trace.is_printed {
+            // A failed assertion ends the process, so no line may wait.
+            drop(writeln!(std::io::stdout(), "{line}"));
         }
     }
 
@@ -267,11 +268,12 @@ impl World {
         };
         if now.saturating_sub(self.entered.get()) > longest && !self.is_violated() {
             let unserved = self.unserved.borrow();
-            let clients = (self.producing.get(), self.consuming.get());
+            let unready = self.unready.borrow();
+            let unfinished = self.unfinished.borrow();
             self.violated(format!(
-                "{phase:?} took longer than {} s: partitions {unserved:?} do not serve, {clients:?} \
-                 clients go on",
-                longest.as_secs()
+                "{phase:?} took longer than {} s; unavailable keys: {unserved:?}, unready loads: {unready:?}, \
+                 unfinished loads: {unfinished:?}, running producers: {}, other clients: {}",
+                longest.as_secs(), self.producing.get(), self.consuming.get()
             ));
         }
     }

@@ -124,6 +124,12 @@ async fn create_topics(world: &World, client: &Client) -> Result<(), String> {
         }
         let made =
             world.insist("create a topic", async || admin.ensure_topic(new.clone()).await).await?;
+        world.note(format_args!(
+            "the topic {} is {}, from key {}",
+            made.name,
+            made.id,
+            world.first_key(at)
+        ));
         let keys = made.partitions.iter().map(|partition| KeyName {
             topic: at,
             id: made.id,

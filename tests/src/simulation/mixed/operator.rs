@@ -47,6 +47,7 @@ impl<'a> Operator<'a> {
             let new = self.new_topic(topic, settings);
             let create = async || admin.ensure_topic(new.clone()).await;
             let id = stage.retry("no topic is created", create).await?.id;
+            stage.world.note(format_args!("the topic {topic} is {id}"));
             self.partitions
                 .borrow_mut()
                 .insert(topic, TopicPartition { topic: id, partition: PARTITION });
