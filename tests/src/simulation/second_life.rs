@@ -218,9 +218,13 @@ impl Restored<'_> {
                 let saved = self.ranges(name).find(|it| it.partition == partition);
                 let end = saved.map_or(0, |it| it.offsets.end);
                 for (at, offset) in self.timeline.of(Event::Acknowledged, name, partition) {
-                    if *at < self.writing.start && *offset >= end {
+                    if *at >= self.writing.start {
+                        continue;
+                    }
+                    if *offset >= end {
                         return Err(format!("the catalog lacks {name}-{partition}/{offset}"));
                     }
+                    self.world.group.count("saved_records");
                 }
             }
         }

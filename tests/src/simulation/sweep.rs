@@ -22,8 +22,11 @@ const SAID_BYTES_MAX: usize = 4_000;
 /// Number of seeds between two progress messages.
 const SHOW_EVERY: u64 = 25;
 
-/// So many seeds without a preset must reach every rare branch.
+/// So many seeds without a preset must reach every rare branch, fault and rare check.
 const SEEDS_FOR_ALL_BRANCHES: u64 = 300;
+
+/// The counters of the checks that most seeds have nothing for.
+const RARE_CHECKS: [&str; 3] = ["diagnoses", "saved_commits", "saved_records"];
 
 /// Options for running many seeds.
 #[derive(Clone, Debug)]
@@ -43,6 +46,10 @@ pub struct Sweep {
 }
 
 impl Sweep {
+    fn must_reach_all(&self) -> bool {
+        self.seeds >= SEEDS_FOR_ALL_BRANCHES && self.preset == Preset::default()
+    }
+
     fn repeat(&self, seeds: u64, from: u64) -> String {
         let mut words = vec![format!("cargo xtask sim --seeds {seeds} --from {from}")];
         words.extend(self.preset.options());
@@ -154,7 +161,9 @@ impl Sum {
     }
 
     fn require_faults(&mut self, sweep: &Sweep) {
-        for kind in sweep.preset.faults.iter().flatten() {
+        let asked = sweep.preset.faults.as_deref().unwrap_or_default();
+        let required = if sweep.must_reach_all() { &FaultKind::ALL } else { asked };
+        for kind in required {
             if self.faults.of(*kind).effective == 0 {
                 self.findings.push(Finding {
                     what: format!("the fault {} had no effect in any seed", kind.name()),
@@ -206,8 +215,12 @@ impl Sum {
     }
 
     fn require_branches(&mut self, sweep: &Sweep) {
-        if sweep.seeds < SEEDS_FOR_ALL_BRANCHES || sweep.preset != Preset::default() {
+        if !sweep.must_reach_all() {
             return;
+        }
+        for check in RARE_CHECKS.into_iter().filter(|it| !self.group.contains_key(*it)) {
+            let what = format!("no seed has checked any {check}");
+            self.findings.push(Finding { what, repeat: sweep.repeat(sweep.seeds, sweep.from) });
         }
         for (branch, _) in self.branches.iter().filter(|(_, seeds)| **seeds == 0) {
             let what = format!("no seed has reached the branch {branch}");
@@ -253,6 +266,19 @@ impl Sum {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn long_sweep_needs_every_fault_and_rare_check() {
+        for (seeds, findings) in [(299, 0), (300, FaultKind::ALL.len() + RARE_CHECKS.len())] {
+            let program = PathBuf::new();
+            let options =
+                Sweep { program, seeds, from: 1, preset: Preset::default(), jobs: 1, stop: false };
+            let mut sum = Sum::default();
+            sum.require_branches(&options);
+            sum.require_faults(&options);
+            assert_eq!(sum.findings.len(), findings);
+        }
+    }
 
     #[test]
     fn first_failure_ends_the_sweep_only_on_request() {

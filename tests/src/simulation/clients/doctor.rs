@@ -46,7 +46,9 @@ pub(super) async fn run(world: Rc<World>) {
     if stalled.is_empty() && !DISABLING.contains(&kind) {
         return;
     }
-    world.group.count("diagnoses");
+    if findings.as_ref().is_ok_and(|checks| !checks.is_empty()) {
+        world.group.count("diagnoses");
+    }
     let cause = match kind {
         FaultKind::HungDisk | FaultKind::RefusePeers => Some("node-sick"),
         FaultKind::WrongStore => Some("tier-store"),
