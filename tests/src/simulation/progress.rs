@@ -1,6 +1,6 @@
 //! Checks that all kinds of calls keep succeeding while a minority of the nodes is sick.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -11,16 +11,27 @@ const STALL_MAX: Duration = Duration::from_secs(20);
 
 /// When each kind of call last succeeded.
 #[derive(Default)]
-pub(super) struct Progress(RefCell<BTreeMap<String, Duration>>);
+pub(super) struct Progress {
+    last: RefCell<BTreeMap<String, Duration>>,
+    /// Whether a sickness has lasted so long that every kind must have succeeded.
+    is_due: Cell<bool>,
+}
 
 impl Progress {
-    pub(super) fn advance(&self, calls: &str, now: Duration) {
-        self.0.borrow_mut().insert(calls.to_owned(), now);
+    /// Fails if a kind of call has its first success too late.
+    pub(super) fn advance(&self, calls: &str, now: Duration) -> Result<(), String> {
+        let earlier = self.last.borrow_mut().insert(calls.to_owned(), now);
+        if earlier.is_none() && self.is_due.get() {
+            return Err(format!(
+                "progress: no {calls} succeeded in the first {STALL_MAX:?} of a sickness"
+            ));
+        }
+        Ok(())
     }
 
     /// Returns the kinds of calls that have not succeeded since a time.
     pub(super) fn stalled_since(&self, time: Duration) -> Vec<String> {
-        let all = self.0.borrow();
+        let all = self.last.borrow();
         all.iter().filter(|(_, last)| **last < time).map(|(calls, _)| calls.clone()).collect()
     }
 }
@@ -31,11 +42,26 @@ pub(super) fn check(world: &World) {
     if sickness.is_epidemic || world.sick_for() < Some(STALL_MAX) {
         return;
     }
+    world.progress.is_due.set(true);
     let stalled = world.progress.stalled_since(world.now() - STALL_MAX);
     if !stalled.is_empty() {
         let fault = sickness.episode.kind.name();
         world.violated(format!(
             "progress: {fault} of one node has stalled {stalled:?} for {STALL_MAX:?}"
         ));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn call_that_has_never_succeeded_counts_as_stalled() {
+        let progress = Progress::default();
+        progress.advance("writes", Duration::ZERO).unwrap();
+        progress.is_due.set(true);
+        progress.advance("writes", STALL_MAX).unwrap();
+        assert!(progress.advance("reads", STALL_MAX).unwrap_err().contains("no reads"));
     }
 }

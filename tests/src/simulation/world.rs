@@ -298,7 +298,9 @@ impl World {
 
     /// Records that a call has succeeded. A sick minority must not keep such calls from succeeding.
     pub(super) fn advance(&self, calls: &str) {
-        self.progress.advance(calls, self.now());
+        if let Err(stall) = self.progress.advance(calls, self.now()) {
+            self.violated(stall);
+        }
     }
 
     /// Records that a partition has just answered. A planned power failure may wait for that.

@@ -169,6 +169,7 @@ impl Clients<'_> {
         while !is_done() {
             let (number, _) = channel.receive().await?;
             self.received[0].borrow_mut().insert(number);
+            self.world.advance("deliveries of AMQP");
         }
         Ok(())
     }

@@ -88,6 +88,7 @@ impl Reader {
             idle = Duration::ZERO;
             read += 1;
             self.take(&record);
+            self.world.advance("reads of a group");
             if read % self.plan.commit_every == 0 {
                 self.commit(&consumer).await;
             }

@@ -296,6 +296,7 @@ impl Clients<'_> {
     async fn receive(&self, peer: &mut Peer, held: &Held) -> Outcome<Vec<Delivery>> {
         let began = self.tick();
         let batch = peer.drain(held.receiver, 3).await?;
+        self.world.advance("receives of Service Bus");
         for number in batch.iter().map(|it| tick_in(it.body())) {
             self.saw("deliver", (held.owner, number));
             self.record(|it| it.delivered(held.owner, began, number));

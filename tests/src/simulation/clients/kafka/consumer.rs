@@ -112,6 +112,7 @@ impl<'a> Fetcher<'a> {
         let fetched =
             links.call(&leader, &request, 12).await.ok()?.responses.pop()?.partitions.pop()?;
         if fetched.error_code == 0 {
+            self.world.advance("fetches of Kafka");
             self.leader = Some(leader);
             return Some(fetched);
         }
