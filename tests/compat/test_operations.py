@@ -194,7 +194,7 @@ def small_disks(tmp_path):
             disk = tmp_path / f"disk-{node}"
             disk.mkdir()
             if subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={megabytes}m", "tmpfs", disk]).returncode:
-                pytest.skip("needs the permission to mount a tmpfs")
+                pytest.fail("needs the permission to mount a tmpfs")
             mounts.callback(subprocess.run, ["umount", disk], check=True)
             (disk / "data").mkdir()
             (tmp_path / f"data-{node}").symlink_to(disk / "data")
