@@ -101,6 +101,7 @@ async fn short_options_write_and_read_null_values() -> Outcome {
 }
 
 #[tokio::test]
+#[ignore = "needs script"]
 async fn deletions_ask_only_on_a_terminal() -> Outcome {
     let cluster = Cluster::start(&program(), 1).await?;
     let tool = cluster.tool();
@@ -199,6 +200,7 @@ async fn metric_counts_leaders_and_followers_without_a_majority() -> Outcome {
 }
 
 #[tokio::test]
+#[ignore = "needs script"]
 async fn top_shows_rates_and_lag_and_restores_the_terminal() -> Outcome {
     let cluster = Cluster::start(&program(), 1).await?;
     let (tool, client) = (cluster.tool(), cluster.client().await?);

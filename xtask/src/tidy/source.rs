@@ -21,8 +21,12 @@ const UNSAFE_DIRS: [&str; 2] = ["crates/duramen-env/", "tests/src/bin/duramen-si
 const LATER: [&str; 2] = [concat!("TO", "DO"), concat!("FIX", "ME")];
 const ATTRIBUTES: [&str; 2] = [concat!("#[", "ignore"), concat!("#[should_", "panic")];
 /// The only reasons to leave a test out of `cargo test`. `cargo xtask test` runs it.
-const IGNORED: [&str; 3] =
-    [r#"ignore = "long"]"#, r#"ignore = "needs FUSE"]"#, r#"ignore = "needs network namespaces"]"#];
+const IGNORED: [&str; 4] = [
+    r#"ignore = "long"]"#,
+    r#"ignore = "needs FUSE"]"#,
+    r#"ignore = "needs network namespaces"]"#,
+    r#"ignore = "needs script"]"#,
+];
 const UNSAFE: [&str; 5] = [
     concat!("unsafe", " {"),
     concat!("unsafe", " fn"),
