@@ -6,7 +6,8 @@ use duramen_tests::processes::{say, size};
 
 #[test]
 fn outputs_of_a_pipeline_are_exact_under_faults() {
-    for seed in 0..size("DURAMEN_PIPELINE_SEEDS", 1) {
+    let first = size("DURAMEN_FROM", 0);
+    for seed in first..first + size("DURAMEN_PIPELINE_SEEDS", 1) {
         let figures = run(seed).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         say(format_args!("seed {seed}: {figures:?}"));
         assert!(figures.committed > 20 && figures.fenced + figures.failed > 0, "seed {seed}");
