@@ -23,7 +23,7 @@ pub struct Progress {
     pub local_start_offset: Offset,
     /// Offset of the first record in the tier.
     pub tier_start_offset: Offset,
-    /// One past the last record whose upload is applied.
+    /// The end of the applied list of the tier.
     pub tier_end_offset: Offset,
 }
 

@@ -57,6 +57,25 @@ fn retention_keeps_the_open_backlog_of_a_priority_queue() {
 }
 
 #[test]
+fn delayed_messages_outlast_a_trim_past_the_uploads() {
+    play(3, async |scene| {
+        scene.set("local.retention.ms", "-2").await.unwrap();
+        let queue = create(scene, "jobs", &[]).await;
+        scene.write(0..1).await;
+        scene.reach(|it| it.tier_end_offset.get() == 1).await;
+        scene.set("remote.log.copy.disable", "true").await.unwrap();
+        scene.write(1..10).await;
+        postpone(&queue, 0).await;
+        postpone(&queue, 1).await;
+        finish(&queue, 2..10).await;
+        scene.set("retention.ms", "1000").await.unwrap();
+        scene.reach(|it| it.log_start_offset.get() == 10).await;
+        scene.change_leader().await;
+        finish(&queue, 0..2).await;
+    });
+}
+
+#[test]
 fn delayed_message_outlasts_its_object() {
     let endings: [&[(&str, &str)]; 2] = [
         &[("retention.ms", "1000")],

@@ -228,6 +228,8 @@ impl Actor {
         let tier = self.view.group.progress().borrow().tier();
         if tier.start < next_start && next_start <= tier.end {
             self.view.next_starts.local.raise(next_start);
+            // An earlier trim may have passed the uploads, and still be waiting for this disk.
+            self.view.next_starts.log.raise(tier.start);
         } else {
             self.view.next_starts.log.raise(next_start);
         }

@@ -3,13 +3,11 @@
 use duramen_env::planted::{Planted, is_planted};
 use duramen_env::rare::Rare;
 use duramen_log::SegmentInfo;
-use duramen_queue::Ledgers;
 use duramen_raft::RaftGroup;
 use duramen_types::{FeatureLevel, LogIndex, Offset};
 
 use crate::access::serving_node::ServingNode;
 use crate::deletion::Trim;
-use crate::queues::carry::queues_of;
 use crate::tier::is_all_expired;
 
 /// Returns the first index to keep. `total` and `local` are the bounds of both retentions. A client has
@@ -43,15 +41,13 @@ pub(super) fn drops_objects(local: &ServingNode, trim: &Trim, start: Offset) -> 
     {
         return false;
     }
-    // A queue may have been created or reset after the plan.
-    let known = group.with_ledgers(Ledgers::metadata_index);
-    queues_of(local, trim.id).iter().all(|(ledger, _)| ledger.get() <= known.get())
-        && start <= first_needed(group, local.first_offset(trim.id))
+    let first = local.first_offset(trim.id).max(group.progress().borrow().first_stored_offset());
+    group.with_ledgers(|it| it.first_uncopied(first..start)).is_none()
         && is_all_expired(local, trim.id, group)
 }
 
 /// Returns the first record that a queue needs, unless its message can be copied from the disk.
-fn first_needed(group: &RaftGroup, first_offset: Offset) -> Offset {
+pub(super) fn first_needed(group: &RaftGroup, first_offset: Offset) -> Offset {
     let progress = *group.progress().borrow();
     let start = first_offset.max(progress.first_stored_offset());
     group.with_ledgers(|ledgers| {

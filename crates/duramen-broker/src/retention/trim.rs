@@ -240,6 +240,11 @@ async fn execute(
     let queues = LedQueues { queues, local, id, handle: &trim.handle, term };
     if trim.tier.is_some() && carry.start_offset <= group.uploaded_end() {
         queues.prepare_offload(carry, group.local_start_offset()).await?;
+    } else if trim.tier.is_some()
+        && carry.start_offset > tiered::first_needed(group, local.first_offset(id))
+    {
+        // A queue was reset after the plan.
+        return Ok(());
     } else {
         queues.prepare_deletion(carry).await?;
     }

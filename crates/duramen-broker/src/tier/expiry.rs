@@ -47,8 +47,8 @@ impl Job {
         self.local.first_offset(self.id).max(self.list.offsets().start)
     }
 
-    /// Returns what retention keeps, if that excludes the oldest object. The tier's start never passes
-    /// the local one, so the log can always be trimmed up to the tier's end.
+    /// Returns what retention keeps, if that excludes the oldest object. No expiry passes the local
+    /// start, so the log can always be trimmed up to the tier's end.
     fn due_expiry(&self) -> Option<Keep> {
         let oldest = self.list.oldest?;
         let group = &self.handle.group;

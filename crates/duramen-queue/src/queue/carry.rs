@@ -30,7 +30,7 @@ impl Queue {
     ) -> Result<Option<Offset>, CallError> {
         round.offsets.start = round.offsets.start.max(carry.start_offset).min(round.offsets.end);
         self.skip_trimmed(round);
-        // A trim of the disks drops no object. The tier makes its own call before it does.
+        // A trim keeps the objects of uncopied messages. The tier makes its own call to drop them.
         let drops_objects = carry.start_offset <= round.cold_end;
         self.copy_forward(round, carry, |round, offset, message| {
             // Only switching the tier off drops the objects of a backlog.

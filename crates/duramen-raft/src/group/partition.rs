@@ -231,7 +231,7 @@ impl RaftGroup {
     }
 
     /// Proposes a change of the list and waits until it is applied, with or without an effect. The
-    /// caller has checked feature level 13.
+    /// caller has checked the feature level: 14 for a trim, and otherwise 13.
     ///
     /// # Errors
     /// [`ProposeError`].
