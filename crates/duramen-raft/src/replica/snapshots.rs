@@ -182,9 +182,8 @@ impl Replica {
     ) -> Result<SnapshotFile, WireError> {
         let invalid = WireError::Invalid { part: "snapshot" };
         let mut snapshot = SnapshotFile::decode(data).ok_or(invalid.clone())?;
-        if let Some(state) = state {
-            snapshot.state = state;
-        }
+        // The log keeps the state, and a slice would keep the connection's whole buffer with it.
+        snapshot.state = state.unwrap_or_else(|| Bytes::copy_from_slice(&snapshot.state));
         let is_state = match &self.machine {
             Some(machine) => {
                 !snapshot.keeps_records && lock(machine).check(&snapshot.state).is_ok()
