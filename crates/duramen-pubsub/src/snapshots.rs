@@ -37,6 +37,10 @@ pub(crate) async fn create(
     }
     let partitions = call.broker().queues().describe_queue(&call.session, &queue.name).await?;
     let topic = topics::find(&call, only_topic(partitions.iter().map(|(source, _)| source))?)?;
+    if !queue.topics.contains_key(&topic.id) {
+        let problem = "the subscription's topic was deleted";
+        return Err(CallError::new(Code::FailedPrecondition, problem));
+    }
     let (mut offsets, mut oldest) = (Vec::new(), call.node.env.clock.now());
     for (_, summary) in partitions {
         let summary = summary?;
