@@ -98,6 +98,8 @@ fn raised_retention_brings_no_deleted_record_back() {
         scene.set("retention.ms", "1000").await.unwrap();
         scene.reach(|it| it.log_start_offset.get() == 8).await;
         scene.set("retention.ms", "-1").await.unwrap();
+        // A new leader waits only for the grace period until earlier uploads have arrived.
+        pass(15).await;
         scene.change_leader().await;
         scene.write(8..10).await;
         scene.reach(|it| it.tier_end_offset.get() == 10).await;
