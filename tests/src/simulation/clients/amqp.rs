@@ -169,7 +169,6 @@ impl Clients<'_> {
         while !is_done() {
             let (number, _) = channel.receive().await?;
             self.received[0].borrow_mut().insert(number);
-            self.world.advance("deliveries of AMQP");
         }
         Ok(())
     }
@@ -201,6 +200,8 @@ impl Clients<'_> {
         let mut seen = BTreeSet::new();
         while !self.world.is_load_over() {
             let (number, is_redelivered) = channel.receive().await?;
+            // The work queue does not count: its next consumer must wait for the leases of a lost one.
+            self.world.advance("deliveries of AMQP");
             self.check(
                 seen.insert(number) || is_redelivered,
                 number,
