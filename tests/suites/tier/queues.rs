@@ -2,10 +2,14 @@
 
 use std::cell::Cell;
 
-use duramen_client::{Message, Queue, QueueChange, ReceiveOptions, Settled};
+use duramen_broker::TierStatus;
+use duramen_broker::limits::RETENTION_INTERVAL;
+use duramen_client::{
+    Client, ClientOptions, Message, Queue, QueueChange, QueueStart, ReceiveOptions, Settled,
+};
 use duramen_tests::tiered::objects;
 use futures::future::select_all;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::harness::{Scene, TOPIC, pass, play, play_with, until, value};
 
@@ -70,9 +74,103 @@ fn delayed_messages_outlast_a_trim_past_the_uploads() {
         finish(&queue, 2..10).await;
         scene.set("retention.ms", "1000").await.unwrap();
         scene.reach(|it| it.log_start_offset.get() == 10).await;
+        assert_eq!(
+            status(scene, 1).await.tier_end_offset.get(),
+            10,
+            "the trim has kept the object"
+        );
         scene.change_leader().await;
         finish(&queue, 0..2).await;
     });
+}
+
+/// Uploads the first of ten records, and keeps all of them on the disks.
+async fn upload_one_of_ten(scene: &Scene) {
+    scene.set("local.retention.ms", "-2").await.unwrap();
+    scene.write(0..1).await;
+    scene.reach(|it| it.tier_end_offset.get() == 1).await;
+    scene.set("remote.log.copy.disable", "true").await.unwrap();
+    // The second record starts a new segment.
+    pass(2).await;
+    scene.write(1..10).await;
+}
+
+async fn status(scene: &Scene, node: u64) -> TierStatus {
+    scene.views().await.remove(0).replicas.remove(&node).unwrap()
+}
+
+/// Raises the local retention while many queues copy the first record, one after the other.
+async fn abandon_offload(scene: &Scene) {
+    let mut queues = Vec::new();
+    for number in 0..30 {
+        let queue = create(scene, &format!("other-{number}"), &[]).await;
+        postpone(&queue, 0).await;
+        queues.push(queue);
+    }
+    let leader = scene.leader().await;
+    let with_copy = status(scene, leader).await.local_bytes + value(0).len() as u64;
+    scene.set("local.retention.ms", "1000").await.unwrap();
+    scene.reach(|it| it.local_bytes >= with_copy).await;
+    scene.set("local.retention.ms", "-2").await.unwrap();
+    pass(2).await;
+    assert_eq!(status(scene, leader).await.local_start_offset.get(), 0, "the offload has finished");
+    for queue in queues {
+        queue.delete().await.unwrap();
+    }
+}
+
+#[test]
+fn trim_past_the_uploads_keeps_the_object_of_an_uncopied_message() {
+    play(3, async |scene| {
+        upload_one_of_ten(scene).await;
+        abandon_offload(scene).await;
+        // Without room, the tier cannot copy the message and drop its object.
+        for disk in &scene.disks {
+            disk.set_capacity(Some(60 << 20));
+        }
+        let queue = create(scene, "jobs", &[]).await;
+        postpone(&queue, 0).await;
+        finish(&queue, 1..10).await;
+        scene.set("retention.ms", "1000").await.unwrap();
+        scene.cool(10).await;
+        assert_eq!(status(scene, 1).await.tier_end_offset.get(), 1, "the object was dropped");
+        for disk in &scene.disks {
+            disk.set_capacity(None);
+        }
+        until(|| objects(&scene.store).is_empty()).await;
+        finish(&queue, 0..1).await;
+    });
+}
+
+#[test]
+fn reset_during_the_confirmation_of_a_trim_keeps_the_backlog() {
+    // The dry run shows that a trim is waiting for its confirmation.
+    for (dry_run, start) in [(true, 10), (false, 0)] {
+        play(3, async move |scene| {
+            let cluster = scene.client.admin().describe_cluster().await.unwrap();
+            let controller = cluster.controller.unwrap().get();
+            let leader = controller % 3 + 1;
+            scene.elect(leader).await;
+            scene.set("remote.log.copy.disable", "true").await.unwrap();
+            create(scene, "jobs", &[]).await;
+            // The controller will not be able to forward calls to the leader.
+            let options = ClientOptions::new([format!("node{leader}:7650")]);
+            let queue = Client::with_env(scene.env.clone(), options).await.unwrap().queue("jobs");
+            scene.write(0..10).await;
+            scene.set("retention.ms", "1000").await.unwrap();
+            pass(6).await;
+            turmoil::hold(format!("node{leader}"), format!("node{controller}"));
+            queue.purge(false).await.unwrap();
+            sleep(RETENTION_INTERVAL).await;
+            let reset = queue.reset(QueueStart::Earliest, dry_run).await.unwrap();
+            assert_eq!(reset.starts[0].offset, 0, "the trim has not waited");
+            turmoil::release(format!("node{leader}"), format!("node{controller}"));
+            sleep(RETENTION_INTERVAL / 10).await;
+            assert_eq!(status(scene, leader).await.log_start_offset.get(), start);
+            finish(&queue, start..10).await;
+            scene.reach(|it| it.log_start_offset.get() == 10).await;
+        });
+    }
 }
 
 #[test]
