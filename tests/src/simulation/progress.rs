@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn call_that_has_never_succeeded_counts_as_stalled() {
+    fn late_first_success_counts_as_a_stall() {
         let progress = Progress::default();
         progress.advance("writes", Duration::ZERO).unwrap();
         progress.is_due.set(true);

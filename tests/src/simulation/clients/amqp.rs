@@ -123,11 +123,11 @@ async fn declare_queues(channel: &mut Channel) -> Outcome {
 impl Clients<'_> {
     /// Runs a task on new connections until it succeeds.
     async fn repeat(&self, task: impl AsyncFn(&mut Channel) -> Outcome) {
+        let mut node = self.env.random.below(self.world.plan.nodes);
         while !self.world.is_violated() {
-            let address = format!(
-                "{}:5672",
-                Plan::node_name(1 + self.env.random.below(self.world.plan.nodes))
-            );
+            // Random choices could hit a sick node several times in a row.
+            node = node % self.world.plan.nodes + 1;
+            let address = format!("{}:5672", Plan::node_name(node));
             let attempt = async { task(&mut Channel::open(&self.env, &address).await?).await };
             let Err(ended) = Box::pin(attempt).await else { return };
             self.world.note(format_args!("a channel at {address} ended: {ended:?}"));

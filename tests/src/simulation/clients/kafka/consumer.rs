@@ -89,6 +89,7 @@ impl<'a> Fetcher<'a> {
         });
         if let Some(last) = records.last() {
             self.offset = last.offset + 1;
+            world.advance("fetches of Kafka");
             world.note(format_args!("a Kafka consumer read {key}/{offset}..{}", self.offset));
         }
         records
@@ -112,7 +113,6 @@ impl<'a> Fetcher<'a> {
         let fetched =
             links.call(&leader, &request, 12).await.ok()?.responses.pop()?.partitions.pop()?;
         if fetched.error_code == 0 {
-            self.world.advance("fetches of Kafka");
             self.leader = Some(leader);
             return Some(fetched);
         }
