@@ -167,7 +167,7 @@ fn interrupt(running: &tokio::process::Child) -> Outcome {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replay_interrupted_at_random_points_writes_every_record_once() {
-    let (points, seed) = (size("DURAMEN_REPLAY_POINTS", 4), size("DURAMEN_SEED", 1));
+    let (points, seed) = (size("DURAMEN_REPLAY_POINTS", 4), size("DURAMEN_FROM", 1));
     let random = SeededRandom::new(seed);
     let (cluster, client) = prepare().await.unwrap();
     let tool = cluster.tool();

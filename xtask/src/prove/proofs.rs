@@ -32,7 +32,7 @@ const CAMPAIGNS: [(&str, &str); 32] = [
     ("hostile-kafka", "hostile --kafka --minutes 10 --seed #"),
     ("fuzz", "fuzz --seconds 30 --seed #"),
     ("mutants", "mutants --from #000"),
-    ("properties", "PROPTEST_RNG_SEED=# PROPTEST_CASES=2000 DURAMEN_SEED=# DURAMEN_FROM=# test"),
+    ("properties", "PROPTEST_RNG_SEED=# PROPTEST_CASES=2000 DURAMEN_FROM=# test"),
     (
         "large-logins",
         "HANDSHAKES=10000 RECONNECTS=5000 STRANGERS=10000 FLOOD_SECONDS=15 compat python test_security_load.py",
