@@ -1,7 +1,7 @@
 //! Interrupts, kills and fails replays at random points while other producers write to the target.
 //! Every record must be stored exactly once.
 //!
-//! `DURAMEN_REPLAY_POINTS` sets the number of points and `DURAMEN_SEED` the seed for choosing them.
+//! `DURAMEN_REPLAY_POINTS` sets the number of points and `DURAMEN_FROM` the seed for choosing them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
