@@ -113,7 +113,10 @@ mod tests {
     fn names_select_commands_with_their_seeds() {
         let proofs = select(&["prop".into()]).unwrap();
         let commands: Vec<_> = proofs.iter().map(|proof| proof.command(7)).collect();
-        assert_eq!(commands, ["PROPTEST_RNG_SEED=7 PROPTEST_CASES=2000 cargo xtask test"]);
+        assert_eq!(
+            commands,
+            ["PROPTEST_RNG_SEED=7 PROPTEST_CASES=2000 DURAMEN_FROM=7 cargo xtask test"]
+        );
         assert!(select(&["sim".into(), "sin".into()]).is_err());
     }
 }
