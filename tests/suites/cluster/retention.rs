@@ -1,9 +1,11 @@
-//! Tests a follower whose missing records have been trimmed on the leader.
+//! Tests followers and retries that need records which the leader has trimmed.
 
 use duramen_client::{ErrorCode, PartitionId};
+use duramen_proto::v1;
 use duramen_tests::processes::{Cluster, Load, LoadOptions, Outcome, eventually, say};
 
 use super::{check_histories, cluster_with, small_segments, verify_all};
+use crate::program;
 
 const TOPIC: &str = "rings";
 
@@ -74,5 +76,39 @@ async fn follower_behind_the_log_start_recovers_without_gaps() {
         assert_eq!(found.offsets, (start, end), "{found:?}");
         assert_eq!((found.indexes, &found.chain), (partitions[0].indexes, &partitions[0].chain));
     }
+    cluster.passed();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retry_of_a_trimmed_batch_names_no_epoch() {
+    let mut cluster = Cluster::start(&program(), 1).await.unwrap();
+    let client = cluster.client().await.unwrap();
+    let topic = small_segments(TOPIC).replication_factor(1).config("retention.bytes", "128KiB");
+    client.admin().create_topic(topic).await.unwrap();
+    let mut wire = cluster.node(1).wire();
+    let issued = wire.log.init_producer(v1::InitProducerRequest {}).await.unwrap().into_inner();
+    let record = v1::Record { value: Some("heartwood".into()), ..v1::Record::default() };
+    let request = v1::ProduceRequest {
+        topic: TOPIC.to_owned(),
+        producer_id: issued.producer_id,
+        payload: Some(v1::produce_request::Payload::Records(v1::RecordList::new(vec![record]))),
+        ..v1::ProduceRequest::default()
+    };
+    let first = wire.send(request.clone()).await.unwrap().unwrap();
+    let again = wire.send(request.clone()).await.unwrap().unwrap();
+    assert_ne!(first.leader_epoch, 0);
+    assert_eq!((again.leader_epoch, again.append_time), (first.leader_epoch, first.append_time));
+
+    let options = LoadOptions { value_bytes: 1_000, ..LoadOptions::default() };
+    let load = Load::start(&client, TOPIC, options);
+    let late = eventually("the first attempt is trimmed", async || {
+        match wire.send(request.clone()).await? {
+            Ok(ack) if ack.append_time == i64::MIN => Ok(ack),
+            answer => Err(format!("{answer:?}").into()),
+        }
+    });
+    let late = late.await.unwrap();
+    load.finish().await.unwrap();
+    assert_eq!((late.base_offset, late.duplicate, late.leader_epoch), (0, true, 0));
     cluster.passed();
 }

@@ -17,7 +17,7 @@ pub struct Produced {
     pub last_offset: Offset,
     /// When the leader appended the records.
     pub append_time: Timestamp,
-    /// The leader's term.
+    /// That leader's term. Zero for a duplicate of records that have left the disk.
     pub leader_epoch: Term,
     /// Offset of the first record that is still stored.
     pub log_start_offset: Offset,

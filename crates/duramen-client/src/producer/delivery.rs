@@ -21,9 +21,10 @@ pub struct RecordMetadata {
     pub offset: Offset,
     /// The record's own timestamp.
     pub timestamp: Timestamp,
-    /// The leader's time when it appended the record.
+    /// The leader's time when it appended the record. It is unknown, and [`Timestamp::MIN`], if a
+    /// retry was acknowledged after the record had left the leader's disk.
     pub append_time: Timestamp,
-    /// The epoch of the leader that appended the record.
+    /// The epoch of the leader that appended the record. It is zero if the time is unknown.
     pub leader_epoch: Term,
 }
 

@@ -207,10 +207,10 @@ impl Actor {
                     end <= group.progress().borrow().high_watermark,
                     "a retry is acknowledged before its records are committed"
                 );
-                // The batch may have been appended by an earlier leader. Its append time is unknown
-                // if it was trimmed.
+                // The batch may have been appended by an earlier leader. Its epoch and append time
+                // are unknown if it was trimmed.
                 let appended = group.appended_at(base_offset).await;
-                let (term, append_time) = appended.unwrap_or((term, Timestamp::MIN));
+                let (term, append_time) = appended.unwrap_or((Term::ZERO, Timestamp::MIN));
                 let place = Place { base_offset, records: item.records, duplicate: true };
                 Ok(produced(&group, term, place, append_time))
             } else {
