@@ -83,7 +83,22 @@ pub(crate) async fn run(args: ServerArgs, context: Context) -> Result<(), CliErr
         config.check_unreachable()?;
     }
     logging::init(&config.log, &config::log_default())?;
+    #[cfg(target_os = "linux")]
+    if stdin != Stdin::Unused {
+        continue_when_parent_ends();
+    }
     run::run(config, context, stdin).await
+}
+
+/// A paused server could not see the end of stdin. Linux continues it by itself only if the pause
+/// is complete and the process group becomes an orphan.
+#[cfg(target_os = "linux")]
+fn continue_when_parent_ends() {
+    use rustix::process::{Signal, set_parent_process_death_signal};
+
+    if let Err(error) = set_parent_process_death_signal(Some(Signal::CONT)) {
+        tracing::warn!(%error, "if this server is paused, it can outlive its parent");
+    }
 }
 
 /// The purpose of the server's stdin.
