@@ -90,8 +90,8 @@ pub(crate) async fn run(args: ServerArgs, context: Context) -> Result<(), CliErr
     run::run(config, context, stdin).await
 }
 
-/// A paused server could not see the end of stdin. Linux continues it by itself only if the pause
-/// is complete and the process group becomes an orphan.
+/// Requests SIGCONT for the end of the parent, because a paused server cannot see the end of stdin.
+/// Linux sends it by itself only if the pause is complete and the process group becomes an orphan.
 #[cfg(target_os = "linux")]
 fn continue_when_parent_ends() {
     use rustix::process::{Signal, set_parent_process_death_signal};

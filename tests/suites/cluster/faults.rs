@@ -323,10 +323,10 @@ async fn paused_node_stops_when_dev_is_killed() {
     })
     .await
     .unwrap();
-    // With this member, the node's process group does not become an orphan, which Linux would wake.
-    let mut member = tokio::process::Command::new("cat");
-    member.stdin(std::process::Stdio::piped()).process_group(node.try_into().unwrap());
-    let _member = member.spawn().unwrap();
+    // Linux resumes an orphaned process group. This process keeps the node's from becoming one.
+    let mut cat = tokio::process::Command::new("cat");
+    cat.stdin(std::process::Stdio::piped()).process_group(node.try_into().unwrap());
+    let _cat = cat.spawn().unwrap();
     dev.signal(rustix::process::Signal::KILL).unwrap();
     dev.ended().await.unwrap();
     super::dev::wait_gone(node).await.unwrap();
