@@ -375,3 +375,16 @@ fn retention_deletes_records_before_and_after_the_replay_start() {
         log.check(node);
     }
 }
+
+#[test]
+fn received_snapshot_keeps_no_buffer_of_the_connection() {
+    let mut log = Changelog::new(7, FeatureLevel::SEVEN);
+    log.write(30);
+    log.compact(&VOTERS);
+    let (_, group) = log.leader();
+    let sent = group.replica.snapshot().unwrap().unwrap();
+    let buffer = sent.encode();
+    let received = group.replica.read_snapshot(buffer.clone(), None, sent.last_log_id).unwrap();
+    assert!(buffer.is_unique());
+    assert!(!received.state.is_empty());
+}
