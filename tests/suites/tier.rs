@@ -27,6 +27,7 @@
 #![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
 mod deletions;
+mod epochs;
 pub(crate) mod harness;
 mod kafka;
 mod leaders;

@@ -202,7 +202,7 @@ fn limit_trim(
 }
 
 /// Returns an empty result for a part of the log that does not exist.
-fn unless_trimmed<T: Default>(read: Result<T, LogError>) -> Result<T, LogError> {
+pub(crate) fn unless_trimmed<T: Default>(read: Result<T, LogError>) -> Result<T, LogError> {
     match read {
         Err(LogError::OutOfRange { .. } | LogError::OffsetOutOfRange { .. }) => Ok(T::default()),
         other => other,

@@ -10,6 +10,7 @@ use duramen_record::empty_batch;
 use duramen_transaction::AbortedRanges;
 use duramen_types::{LogIndex, Offset, Term, Timestamp};
 
+use crate::ledgers::unless_trimmed;
 use crate::producers::{BatchId, Check};
 use crate::replicated_log::{Partition, ReplicatedLog};
 
@@ -127,7 +128,10 @@ impl<R: ReplicatedLog> Partition<'_, R> {
 
     /// Returns the term and the append time of the record at an offset, if it is still stored. May
     /// read the disk.
-    pub async fn appended_at(&self, offset: Offset) -> Option<(Term, Timestamp)> {
+    ///
+    /// # Errors
+    /// [`LogError`], if the record cannot be read.
+    pub async fn appended_at(&self, offset: Offset) -> Result<Option<(Term, Timestamp)>, LogError> {
         let replica = Arc::clone(self.replica);
         let finding = move || replica.log().frame_for_offset(offset);
         let header = if self.replica.log().is_offset_cached(offset) {
@@ -135,7 +139,7 @@ impl<R: ReplicatedLog> Partition<'_, R> {
         } else {
             self.replica.env().tasks.blocking("find-offset", finding).await
         };
-        header.ok().flatten().map(|header| (header.term, header.append_time))
+        Ok(unless_trimmed(header)?.map(|header| (header.term, header.append_time)))
     }
 
     /// Compares a batch with those that its producer has appended. `in_flight` is the number of

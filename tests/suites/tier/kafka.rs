@@ -16,7 +16,7 @@ use kafka_protocol::protocol::{Request, StrBytes};
 use super::harness::{Scene, TOPIC, pass, timestamp, value};
 
 /// The name of the topic, which is also the transactional id.
-fn name<T: From<StrBytes>>() -> T {
+pub(super) fn name<T: From<StrBytes>>() -> T {
     StrBytes::from_static_str(TOPIC).into()
 }
 
@@ -27,7 +27,7 @@ pub(super) fn offsets(data: &PartitionData) -> Vec<u64> {
 }
 
 impl Scene {
-    async fn call<R: Request>(&self, request: &R, version: i16) -> R::Response {
+    pub(super) async fn call<R: Request>(&self, request: &R, version: i16) -> R::Response {
         let stream = self.env.net.connect("node1:9092").await.unwrap();
         KafkaWire::new(stream).call(request, version).await.unwrap()
     }

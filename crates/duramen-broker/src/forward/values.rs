@@ -15,9 +15,9 @@ pub struct Produced {
     pub base_offset: Offset,
     /// Offset of the last record.
     pub last_offset: Offset,
-    /// When the leader appended the records.
+    /// When the leader appended the records, or [`Timestamp::MIN`] if that is unknown.
     pub append_time: Timestamp,
-    /// That leader's term. Zero for a duplicate of records that have left the disk.
+    /// The term in which the records were appended, or zero if it is unknown.
     pub leader_epoch: Term,
     /// Offset of the first record that is still stored.
     pub log_start_offset: Offset,

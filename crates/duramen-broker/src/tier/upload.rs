@@ -42,7 +42,9 @@ impl Pending {
         }
         let mut known = notes(replica).oldest.filter(|(offset, _)| *offset == start);
         if known.is_none() {
-            known = replica.group.appended_at(start).await.map(|(_, time)| (start, time));
+            // The upload reports a failed read.
+            let appended = replica.group.appended_at(start).await.ok().flatten();
+            known = appended.map(|(_, time)| (start, time));
             notes(replica).oldest = known;
         }
         // A time from a clock that was ahead must not postpone the upload.

@@ -71,20 +71,21 @@ async fn list_offset(
             _ => {}
         }
         // Clients order positions by their epochs, so an old record must not get the current one.
-        if let Some(epoch) = reader.epoch_at(listed.offset).await? {
-            listed.leader_epoch = epoch;
+        let mut term = reader.epoch_at(listed.offset).await?;
+        if term.is_none() && listed.offset >= listed.high_watermark {
+            term = Some(listed.leader_epoch);
         }
-        Ok::<_, BrokerError>(Some(listed))
+        Ok::<_, BrokerError>(Some((listed, term)))
     };
     match listed.await {
         // No record is in a remote store.
         Ok(None) => answer,
         // There is no record with this timestamp or a later one.
-        Ok(Some(ListedOffset { timestamp: None, .. })) if is_by_time => answer,
-        Ok(Some(listed)) => ListOffsetsPartitionResponse {
+        Ok(Some((ListedOffset { timestamp: None, .. }, _))) if is_by_time => answer,
+        Ok(Some((listed, term))) => ListOffsetsPartitionResponse {
             offset: signed(listed.offset.get()),
             timestamp: listed.timestamp.map_or(-1, Timestamp::as_millis),
-            leader_epoch: epoch(Some(listed.leader_epoch)),
+            leader_epoch: epoch(term),
             ..answer
         },
         Err(error) => ListOffsetsPartitionResponse { error_code: partition_code(&error), ..answer },

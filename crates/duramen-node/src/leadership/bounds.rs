@@ -115,7 +115,7 @@ async fn here(local: &LocalNode, id: TopicPartition, offset: Offset) -> Option<B
     let appended_at = if next < high_watermark {
         // The lag of a group must not wait for the tier.
         let estimate = || Some(handle.group.tier()?.span_at(next)?.estimate_append_time(next));
-        handle.group.appended_at(next).await.map(|(_, time)| time).or_else(estimate)
+        handle.group.appended_at(next).await.ok().flatten().map(|(_, time)| time).or_else(estimate)
     } else {
         None
     };

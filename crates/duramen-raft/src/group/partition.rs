@@ -46,7 +46,7 @@ impl RaftGroup {
     }
 
     /// See [`Partition::appended_at`].
-    pub async fn appended_at(&self, offset: Offset) -> Option<(Term, Timestamp)> {
+    pub async fn appended_at(&self, offset: Offset) -> Result<Option<(Term, Timestamp)>, LogError> {
         self.partition().appended_at(offset).await
     }
 

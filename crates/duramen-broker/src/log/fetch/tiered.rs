@@ -103,7 +103,8 @@ impl Reader {
 
     /// Returns the leader epoch of a record in either tier, or `None` if it is not stored.
     pub(crate) async fn term_at(&self, offset: Offset) -> Result<Option<Term>, BrokerError> {
-        if let Some((term, _)) = self.group().appended_at(offset).await {
+        let local = self.group().appended_at(offset).await;
+        if let Some((term, _)) = local.map_err(|error| self.storage(&error))? {
             return Ok(Some(term));
         }
         let list = self.group().tier().filter(|list| list.offsets().contains(&offset));

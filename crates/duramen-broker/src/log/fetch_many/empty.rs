@@ -63,7 +63,8 @@ impl Reader {
     /// it, a consumer would never reach the end of a partition whose last marker was removed.
     async fn marker_before(&self, offset: Offset, end: Offset) -> Result<Fetched, BrokerError> {
         let (last, mut part) = (end.saturating_sub(1), self.fetched(offset, self.progress(), None));
-        let appended = match self.group().appended_at(last).await {
+        let local = self.group().appended_at(last).await;
+        let appended = match local.map_err(|error| self.storage(&error))? {
             None => self.term_at(last).await?.map(|term| (term, self.group().time().now())),
             local => local,
         };

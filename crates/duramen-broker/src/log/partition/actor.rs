@@ -208,8 +208,8 @@ impl Actor {
                     "a retry is acknowledged before its records are committed"
                 );
                 // The batch may have been appended by an earlier leader. Its epoch and append time
-                // are unknown if it was trimmed.
-                let appended = group.appended_at(base_offset).await;
+                // are unknown if it was trimmed or cannot be read here.
+                let appended = group.appended_at(base_offset).await.ok().flatten();
                 let (term, append_time) = appended.unwrap_or((Term::ZERO, Timestamp::MIN));
                 let place = Place { base_offset, records: item.records, duplicate: true };
                 Ok(produced(&group, term, place, append_time))
