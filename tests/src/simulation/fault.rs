@@ -41,7 +41,7 @@ pub enum FaultKind {
     DiskFull,
     /// Delays syncs by seconds.
     SlowDisk,
-    /// Changes a wall clock by up to 40 days.
+    /// Changes a wall clock by up to 42 days.
     Clock,
     /// Asks the leader of a partition to transfer its leadership.
     Transfer,

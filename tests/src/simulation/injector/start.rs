@@ -230,8 +230,10 @@ impl Injector {
 
     fn clock(&mut self, sim: &Sim<'_>, episode: Episode) {
         let Some(node) = self.target(50) else { return };
-        // The last one is longer than the default retention.
-        let by: i64 = self.rng.pick(&[900, 30_000, 3_600_000, 40 * 24 * 3_600_000]);
+        // This is longer than the default retention. No majority may share it, because the time of a
+        // majority is the cluster's time, by which records rightly expire.
+        let days = 40 + (node.number % 3).cast_signed();
+        let by: i64 = self.rng.pick(&[900, 30_000, 3_600_000, days * 24 * 3_600_000]);
         node.set_skew_ms(if self.rng.percent(50) { by } else { -by });
         self.began(sim, episode, &[Rc::clone(&node)], Undo::Clock(node));
     }
