@@ -20,12 +20,13 @@ pub(super) fn check(history: &History) -> Result<(), String> {
     for (number, task) in history.tasks.iter().enumerate() {
         for delivery in &task.deliveries {
             let since = &(delivery.call.start..Duration::MAX);
-            let length =
-                settings.least("lease", since).min(settings.least("worker.timeout", since));
+            let length = settings.least("lease", since);
             let mut end = since.start + seconds(length);
             if let Some(call) = delivery.extension.as_ref().filter(|call| call.end < end) {
                 end = call.start + seconds(length);
             }
+            // No extension moves this limit.
+            let end = end.min(since.start + seconds(settings.least("worker.timeout", since)));
             let end = end.min(delivery.let_go.unwrap_or(Duration::MAX));
             leases.push(Lease { number, task, delivery, held: delivery.call.end..end });
         }

@@ -54,6 +54,19 @@ fn finds_the_deliveries_that_a_setting_forbids() {
 }
 
 #[test]
+fn extension_moves_the_lease_but_not_the_worker_timeout() {
+    for (name, may_repeat) in [("lease", false), ("worker.timeout", true)] {
+        let at = |seconds| Duration::from_secs(seconds)..Duration::from_secs(seconds);
+        let mut history = history(name, "3s");
+        history.tasks[0].deliveries = vec![
+            Delivery { call: at(10), number: 1, extension: Some(at(12)), ..Delivery::default() },
+            Delivery { call: at(14), number: 2, ..Delivery::default() },
+        ];
+        assert_eq!(deliveries::check(&history).is_ok(), may_repeat, "{name}");
+    }
+}
+
+#[test]
 fn rejected_tasks_have_only_the_fate_of_their_setting() {
     let allowed = [("keep", "dead", 0), ("drop", "dropped", 0), (DEAD_TASKS, "dead", 1)];
     for (value, ..) in allowed {
