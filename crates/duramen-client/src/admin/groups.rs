@@ -323,7 +323,7 @@ impl GroupAdmin {
                 if attempts.maybe_done() && error.code() == Some(ErrorCode::GroupChanged) =>
             {
                 let found = self.describe(group).await.map_err(uncertain_reset)?;
-                let is_done = offsets.iter().all(|offset| found.has_committed(offset));
+                let is_done = offsets.iter().all(|offset| found.is_reset_to(offset));
                 if is_done { Ok(found.fence) } else { Err(uncertain_reset(error)) }
             }
             Err(error) => Err(of_group(&name, error)),

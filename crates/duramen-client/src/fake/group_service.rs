@@ -54,7 +54,9 @@ fn describe(state: &mut State, name: &str) -> Option<v1::DescribeGroupResponse> 
     let group = state.groups.get(name)?;
     let partitions = group.committed.iter().map(|(partition, committed)| {
         let (log_start, next) = bounds.get(*partition as usize).copied().unwrap_or_default();
+        let holder = group.members.iter().find(|(_, it)| it.granted.contains_key(partition));
         v1::GroupPartition {
+            holder: holder.map(|(id, _)| id.clone()).unwrap_or_default(),
             partition: Some(v1::TopicPartition {
                 topic_id: id.clone().into(),
                 topic: "t".into(),
@@ -204,8 +206,9 @@ impl GroupService for FakeNode {
         self.on_group(&request.group, request.fence.is_none(), |group| {
             check_fence(group, request.fence)?;
             group.fence += 1;
-            for offset in request.offsets {
-                group.commit(offset.partition.unwrap().partition, offset.offset);
+            for v1::OffsetCommit { partition, offset, metadata, .. } in request.offsets {
+                let committed = v1::CommittedOffset { offset, metadata, ..Default::default() };
+                group.committed.insert(partition.unwrap().partition, committed);
             }
             Ok(v1::ResetOffsetsResponse { fence: group.fence })
         })

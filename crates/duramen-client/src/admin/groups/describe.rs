@@ -170,16 +170,22 @@ impl GroupDescription {
         })
     }
 
-    /// Returns whether exactly this offset is committed.
-    pub(super) fn has_committed(&self, asked: &GroupOffset) -> bool {
+    /// Whether the group is certainly as a reset to this offset would leave it.
+    pub(super) fn is_reset_to(&self, asked: &GroupOffset) -> bool {
         let same = |found: &NamedPartition| {
             let id = asked.partition.topic_id;
             found.partition == asked.partition.partition
                 && (found.topic_id == id || (id.is_nil() && found.topic == asked.partition.topic))
         };
-        let found = self.partitions.iter().find(|found| same(&found.partition));
-        let committed = found.and_then(|found| found.committed.as_ref());
-        committed.is_some_and(|committed| committed.offset == asked.offset)
+        let Some(found) = self.partitions.iter().find(|found| same(&found.partition)) else {
+            return false;
+        };
+        // A member may have committed the same offset itself, and read on from there.
+        if found.holder.is_some() {
+            return false;
+        }
+        let committed = found.committed.as_ref();
+        committed.is_some_and(|it| it.offset == asked.offset && it.metadata == asked.metadata)
     }
 }
 

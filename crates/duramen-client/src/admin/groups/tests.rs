@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::fake::{Fake, Fault};
-use crate::{Compression, ReplayOptions, Start};
+use crate::{Compression, GroupOptions, ReplayOptions, Start};
 
 const P0: PartitionId = PartitionId::new(0);
 
@@ -63,7 +63,7 @@ async fn thousands_of_offsets_are_set_and_described_in_parts() {
     let found = groups.describe("g").await.unwrap();
     assert_eq!(found.fence, fence);
     assert!(found.partitions.iter().map(|found| found.partition.partition.get()).eq(0..COUNT));
-    assert!(offsets.iter().all(|offset| found.has_committed(offset)));
+    assert!(offsets.iter().all(|offset| found.is_reset_to(offset)));
     let long = GroupOffset { metadata: "m".repeat(4_096), ..offset(0) };
     let parts = in_requests(&vec![long; 300], GroupOffset::to_wire).len();
     assert_eq!(parts, 3, "of 512 KiB");
@@ -155,4 +155,34 @@ async fn partly_applied_reset_does_not_request_a_new_plan() {
     fake.lock().admin_faults.extend([Fault::None, Fault::Refuse(ErrorCode::GroupChanged)]);
     let applied = groups.reset("g", &offsets, Some(fence)).await;
     assert!(matches!(applied, Err(ClientError::UnknownOutcome { .. })), "{applied:?}");
+}
+
+/// Resets to the committed offset. The first attempt is lost, and the group changes before the second.
+async fn lose_reset(fake: &Fake, metadata: &str) -> Result<u64, ClientError> {
+    let groups = fake.client().await.groups();
+    let fence = groups.describe("g").await.unwrap().fence;
+    let mut offset = GroupOffset::new(NamedPartition::new("t", P0), Offset::new(4));
+    offset.metadata = metadata.to_owned();
+    fake.with_group(|group| group.fence += 1);
+    fake.lock().admin_faults.push_back(Fault::Refuse(ErrorCode::UnknownOutcome));
+    groups.reset("g", &[offset], Some(fence)).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn lost_reset_is_not_confirmed_while_a_member_reads() {
+    let fake = fake().await;
+    lose_reset(&fake, "").await.unwrap();
+    fake.with_group(|group| group.grants.push_back(vec![0]));
+    let client = fake.client().await;
+    let topics = GroupSubscription::topics(["t"]);
+    let mut member = client.group_consumer("g", topics, GroupOptions::default()).await.unwrap();
+    let _unfinished = member.next().await.unwrap().unwrap();
+    let reset = lose_reset(&fake, "").await;
+    assert!(matches!(reset, Err(ClientError::UnknownOutcome { .. })), "{reset:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn lost_reset_is_not_confirmed_without_its_metadata() {
+    let reset = lose_reset(&fake().await, "new").await;
+    assert!(matches!(reset, Err(ClientError::UnknownOutcome { .. })), "{reset:?}");
 }
