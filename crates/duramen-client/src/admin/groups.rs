@@ -323,8 +323,13 @@ impl GroupAdmin {
                 if attempts.maybe_done() && error.code() == Some(ErrorCode::GroupChanged) =>
             {
                 let found = self.describe(group).await.map_err(uncertain_reset)?;
-                let is_done = offsets.iter().all(|offset| found.is_reset_to(offset));
+                // A reset advances the fence by one. A later fence would hide other changes.
+                let is_done = found.fence.checked_sub(1) == fence
+                    && offsets.iter().all(|offset| found.is_reset_to(offset));
                 if is_done { Ok(found.fence) } else { Err(uncertain_reset(error)) }
+            }
+            Err(error) if attempts.maybe_done() && error.code().is_some() => {
+                Err(uncertain_reset(error))
             }
             Err(error) => Err(of_group(&name, error)),
         }

@@ -186,3 +186,24 @@ async fn lost_reset_is_not_confirmed_without_its_metadata() {
     let reset = lose_reset(&fake().await, "new").await;
     assert!(matches!(reset, Err(ClientError::UnknownOutcome { .. })), "{reset:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn refusal_after_a_lost_response_leaves_the_reset_unknown() {
+    let fake = fake().await;
+    let groups = fake.client().await.groups();
+    let plan = groups.plan_reset("g", &ResetScope::All, &ResetTo::Shift(2)).await.unwrap();
+    fake.lock().admin_faults.extend([Fault::StoreAndDrop, Fault::Refuse(ErrorCode::Denied)]);
+    let applied = groups.apply(&plan, false).await;
+    assert!(matches!(applied, Err(ClientError::UnknownOutcome { .. })), "{applied:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn reset_with_a_lost_response_adopts_no_later_fence() {
+    let fake = fake().await;
+    let groups = fake.client().await.groups();
+    let plan = groups.plan_reset("g", &ResetScope::All, &ResetTo::Shift(2)).await.unwrap();
+    fake.lock().admin_faults.push_back(Fault::StoreAndDrop);
+    let change = fake.until(|it| (it.committed_offset(0) == Some(6)).then(|| it.fence += 1));
+    let (applied, ()) = tokio::join!(groups.apply(&plan, false), change);
+    assert!(matches!(applied, Err(ClientError::UnknownOutcome { .. })), "{applied:?}");
+}
