@@ -152,8 +152,8 @@ impl Admin {
 
     /// Creates a topic.
     ///
-    /// If the outcome of an attempt is unknown and the next one finds a topic with the same name
-    /// and number of partitions, this topic is considered the created one.
+    /// If the outcome of an attempt is unknown and the next one finds a topic with the same name,
+    /// number of partitions and replication factor, this topic is considered the created one.
     ///
     /// # Errors
     /// [`ClientError::Refused`] with `TOPIC_EXISTS`, `INVALID_TOPIC_NAME`, `INVALID_CONFIG` or
@@ -175,10 +175,13 @@ impl Admin {
             })
             .await;
         match result {
+            Err(error) if topic.validate_only => Err(error),
             Err(error) if is_in_doubt(&error, &attempts, &[ErrorCode::TopicExists]) => {
                 let partitions = u64::from(topic.partitions.max(1));
-                let is_created =
-                    |found: &TopicDescription| found.partitions.len() as u64 == partitions;
+                let is_created = |found: &TopicDescription| {
+                    found.partitions.len() as u64 == partitions
+                        && [0, found.replication_factor].contains(&topic.replication_factor)
+                };
                 self.look_up(&topic.name, is_created).await.ok_or(error)
             }
             result => self.topic_reply(result?),

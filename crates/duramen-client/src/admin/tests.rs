@@ -164,3 +164,14 @@ async fn node_without_paging_does_not_repeat_topics() {
     fake.lock().ignores_pages = true;
     assert_eq!(fake.client().await.admin().list_topics().await.unwrap().len(), 3);
 }
+
+#[tokio::test(start_paused = true)]
+async fn creation_with_a_lost_response_confirms_no_other_topic() {
+    let fake = Fake::in_memory(3, 1).await;
+    let admin = fake.client().await.admin();
+    for new in [NewTopic::new("t").replication_factor(5), NewTopic::new("t").validate_only()] {
+        fake.lock().admin_faults.push_back(Fault::Refuse(ErrorCode::UnknownOutcome));
+        let error = admin.create_topic(new).await.unwrap_err();
+        assert_eq!(error.code(), Some(ErrorCode::TopicExists));
+    }
+}
