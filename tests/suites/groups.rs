@@ -3,6 +3,7 @@
 
 mod command_line;
 mod explain;
+mod isolation;
 mod load;
 mod metrics;
 mod protocol;

@@ -29,7 +29,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 pub(crate) struct Scene {
     pub(crate) env: Env,
-    pub(super) client: Client,
+    pub(crate) client: Client,
     pub(super) store: SimStore,
     pub(super) probe: Rc<Probe>,
     pub(super) disks: Vec<SimDisk>,
