@@ -1,41 +1,110 @@
 //! A coordinator that its members reach, but its followers do not. Runs in simulated time.
 
+#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
+
+use std::cell::Cell;
+use std::rc::Rc;
 use std::time::Duration;
 
 use duramen_client::{GroupEvent, GroupOptions, GroupSubscription, NewTopic};
-use tokio::time::timeout;
+use duramen_tests::kafka::KafkaWire;
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::JoinGroupRequest;
+use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
+use kafka_protocol::protocol::StrBytes;
+use tokio::time::{sleep, timeout};
 
 use crate::tier::harness::{Scene, play_with};
 
 const SESSION: Duration = Duration::from_secs(10);
 
-/// Cuts the coordinator from two of the other four nodes, so that it still reaches a majority of them.
-async fn cut_coordinator(scene: &Scene, distances: [u64; 2]) {
-    let client = &scene.client;
-    client.admin().create_topic(NewTopic::new("t").replication_factor(3)).await.unwrap();
-    let options = GroupOptions { session: SESSION, ..GroupOptions::default() };
-    let topics = GroupSubscription::topics(["t"]);
-    let mut member = client.group_consumer("g", topics, options).await.unwrap();
-    assert!(timeout(SESSION, member.next()).await.is_err());
-    let before = client.groups().describe("g").await.unwrap();
-    assert!(before.partitions[0].holder.is_some());
+/// Two of five nodes, by their distances from the coordinator.
+type Pair = [u64; 2];
 
-    let old = before.coordinator.unwrap().get();
-    for other in distances.map(|it| (old - 1 + it) % 5 + 1) {
+/// One pair has the shard's followers. The script returns whether the coordinator was replaced.
+fn play_all_pairs(script: impl AsyncFn(&Scene, Pair) -> bool + Copy + 'static) {
+    let is_replaced = Rc::new(Cell::new(false));
+    for pair in [[1, 2], [1, 3], [1, 4], [2, 3], [2, 4], [3, 4]] {
+        let is_replaced = Rc::clone(&is_replaced);
+        let play = async move |scene: &Scene| {
+            let topic = NewTopic::new("t").replication_factor(3);
+            scene.client.admin().create_topic(topic).await.unwrap();
+            if script(scene, pair).await {
+                is_replaced.set(true);
+            }
+        };
+        play_with(5, |_| (), play);
+    }
+    assert!(is_replaced.get(), "the leader of the metadata must not follow the coordinator");
+}
+
+async fn coordinator(scene: &Scene) -> u64 {
+    scene.client.groups().describe("g").await.unwrap().coordinator.unwrap().get()
+}
+
+/// Returns whether the coordinator was replaced. It still reaches a majority of the nodes.
+async fn cut_coordinator(scene: &Scene, pair: Pair) -> bool {
+    let old = coordinator(scene).await;
+    let others = pair.map(|distance| (old - 1 + distance) % 5 + 1);
+    let cluster = scene.client.admin().describe_cluster().await.unwrap();
+    // Without the metadata, the node would step aside, and so resign anyway.
+    if others.contains(&cluster.controller.unwrap().get()) {
+        return false;
+    }
+    for other in others {
         turmoil::hold(format!("node{old}"), format!("node{other}"));
     }
-    assert!(timeout(2 * SESSION, member.next()).await.is_err());
-    let after = client.groups().describe("g").await.unwrap();
-    assert_eq!(after.partitions[0].holder, before.partitions[0].holder);
-    while let Some(event) = member.events().try_next() {
-        assert!(!matches!(event, GroupEvent::Lost(_)), "{event:?}");
-    }
+    sleep(SESSION).await;
+    coordinator(scene).await != old
 }
 
 #[test]
 fn member_leaves_an_isolated_coordinator_within_its_session() {
-    // One of these pairs has the other replicas of the shard.
-    for distances in [[1, 2], [1, 3], [1, 4], [2, 3], [2, 4], [3, 4]] {
-        play_with(5, |_| (), async move |scene: &Scene| cut_coordinator(scene, distances).await);
-    }
+    play_all_pairs(async |scene: &Scene, pair| {
+        let client = &scene.client;
+        let options = GroupOptions { session: SESSION, ..GroupOptions::default() };
+        let topics = GroupSubscription::topics(["t"]);
+        let mut member = client.group_consumer("g", topics, options).await.unwrap();
+        assert!(timeout(SESSION, member.next()).await.is_err());
+        let before = client.groups().describe("g").await.unwrap();
+        assert!(before.partitions[0].holder.is_some());
+
+        let reading = timeout(2 * SESSION, member.next());
+        let (is_replaced, read) = futures::join!(cut_coordinator(scene, pair), reading);
+        assert!(read.is_err());
+        let after = client.groups().describe("g").await.unwrap();
+        assert_eq!(after.partitions[0].holder, before.partitions[0].holder);
+        while let Some(event) = member.events().try_next() {
+            assert!(!matches!(event, GroupEvent::Lost(_)), "{event:?}");
+        }
+        is_replaced
+    });
+}
+
+/// Joins as a new member of Kafka's classic protocol. Returns the error code.
+async fn join(scene: &Scene) -> i16 {
+    let request = JoinGroupRequest::default()
+        .with_group_id(StrBytes::from("g").into())
+        .with_session_timeout_ms(60_000)
+        .with_rebalance_timeout_ms(60_000)
+        .with_protocol_type("test".into())
+        .with_protocols(vec![JoinGroupRequestProtocol::default().with_name("any".into())]);
+    let address = format!("node{}:9092", coordinator(scene).await);
+    let stream = scene.env.net.connect(&address).await.unwrap();
+    KafkaWire::new(stream).call(&request, 3).await.unwrap().error_code
+}
+
+#[test]
+fn waiting_join_leaves_an_isolated_coordinator() {
+    play_all_pairs(async |scene: &Scene, pair| {
+        scene.client.groups().reset("g", &[], None).await.unwrap();
+        assert_eq!(join(scene).await, 0);
+        // This call waits for the first member to join again.
+        let mut second = Box::pin(join(scene));
+        assert!(timeout(Duration::from_secs(1), &mut second).await.is_err());
+        let waiting = timeout(SESSION, second);
+        let (is_replaced, code) = futures::join!(cut_coordinator(scene, pair), waiting);
+        assert_eq!(code.ok(), is_replaced.then_some(ResponseError::NotCoordinator.code()));
+        is_replaced
+    });
 }

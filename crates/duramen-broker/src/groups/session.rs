@@ -10,7 +10,6 @@ use duramen_group::{
     Action, Change, CommittedOffset, Committer, Group, GroupName, Join, MemberEpoch, MemberId,
     OffsetCommit, Outcome, Refusal, Subscription,
 };
-use duramen_raft::limits::MAJORITY_SILENCE_MAX;
 use duramen_types::{Term, Timestamp, TopicId, TopicPartition};
 use tokio::sync::watch;
 
@@ -240,13 +239,12 @@ impl GroupSession {
     /// [`BrokerError`] if the stream has ended.
     pub fn heartbeat(&self, epoch: MemberEpoch) -> Result<Beat, BrokerError> {
         let unsure = self.shard.group.led_ago().ok_or(BrokerError::NoLeader)?;
-        // The other replicas have probably elected a coordinator, which the member has to find. An
-        // idle shard has sent no requests for long either, but beats keep its read lease.
-        if unsure > MAJORITY_SILENCE_MAX && self.shard.group.read_lease().is_none() {
-            return Err(BrokerError::NoLeader);
-        }
         let (epoch, withheld) =
             self.shard.renew_lease(self.term, (&self.at.0, &self.at.1), epoch)?;
+        if self.shard.group.has_lost_majority() {
+            // This ends the stream, so that the member looks for the next coordinator.
+            return Err(BrokerError::NoLeader);
+        }
         Ok(Beat { epoch, unsure: unsure.max(withheld) })
     }
 

@@ -323,7 +323,7 @@ impl GroupAdmin {
                 if attempts.maybe_done() && error.code() == Some(ErrorCode::GroupChanged) =>
             {
                 let found = self.describe(group).await.map_err(uncertain_reset)?;
-                // A reset advances the fence by one. A later fence would hide other changes.
+                // A reset adds one to the fence. More means that the group has changed otherwise.
                 let is_done = found.fence.checked_sub(1) == fence
                     && offsets.iter().all(|offset| found.is_reset_to(offset));
                 if is_done { Ok(found.fence) } else { Err(uncertain_reset(error)) }

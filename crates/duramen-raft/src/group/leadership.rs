@@ -24,6 +24,13 @@ impl RaftGroup {
         if self.has_applied_all() { self.lease_age() } else { self.request_age() }
     }
 
+    /// Whether a majority has not answered this leader for so long that it has probably elected
+    /// another one. Busy nodes get more time, as they do before an election.
+    #[must_use]
+    pub fn has_lost_majority(&self) -> bool {
+        self.lease_age() > Some(limits::MAJORITY_SILENCE_MAX + self.links.patience())
+    }
+
     /// Time since the last request or beats were sent that a majority has answered.
     pub(super) fn lease_age(&self) -> Option<Duration> {
         let answered = self.request_age()?;
