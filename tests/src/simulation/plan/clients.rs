@@ -58,6 +58,10 @@ impl Plan {
             self.producers = (0..rng.of(2..=4)).map(|_| draw_producer(&rng, topics)).collect();
             self.consumers = (0..rng.of(2..=3)).map(|_| draw_consumer(&rng, topics)).collect();
             self.members = draw_members(&rng);
+            // The groups read the first topic, and can make no progress without records.
+            if self.producers.iter().all(|it| it.topic != 0) {
+                self.producers[0].topic = 0;
+            }
         }
         let plain = ProducerPlan { compression: Compression::None, ..draw_producer(&rng, 1) };
         if self.has(Load::Group) {

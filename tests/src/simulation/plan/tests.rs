@@ -64,3 +64,10 @@ fn plans_contain_only_the_selected_kinds_and_upgrades() {
         );
     }
 }
+
+#[test]
+fn topic_of_a_group_has_a_producer() {
+    for plan in plans(&Preset::default()).iter().filter(|it| !it.members.is_empty()) {
+        assert!(plan.producers.iter().any(|it| it.topic == 0), "{}", plan.seed);
+    }
+}
