@@ -23,8 +23,9 @@ const NUMBER: u32 = 1;
 /// How long it waits for a record before it checks the state of the run.
 const POLL: Duration = Duration::from_millis(500);
 
-/// After the load has ended, it stops after this long without a record.
-const IDLE: Duration = Duration::from_secs(12);
+/// After the load has ended, it stops after two sessions and this long without a record. A crashed
+/// member gets a second session when the group returns to its preferred coordinator.
+const IDLE: Duration = Duration::from_secs(4);
 
 struct Reader {
     world: Rc<World>,
@@ -77,7 +78,7 @@ impl Reader {
                 self.commit(&consumer).await;
                 let is_ending = self.world.is_at_least(Phase::Draining);
                 idle = if is_ending { idle + POLL } else { Duration::ZERO };
-                if idle >= IDLE {
+                if idle >= 2 * self.plan.session + IDLE {
                     consumer.close().await?;
                     return Ok(true);
                 }
