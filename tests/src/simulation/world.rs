@@ -151,6 +151,8 @@ pub(super) struct World {
     /// Time from then until every partition was available, and until all replicas were identical.
     pub(super) served_after: Cell<Option<Duration>>,
     pub(super) converged_after: Cell<Option<Duration>>,
+    /// Further time to converge, in which a leader may wait for a promoted replica that was lost.
+    pub(super) promotion_wait: Cell<Duration>,
     /// The place of a flipped bit. If no reader encounters it, the run continues until the scrubber
     /// finds it.
     pub(super) flipped: RefCell<Option<Flipped>>,
@@ -195,6 +197,7 @@ impl World {
             unserved: RefCell::default(),
             served_after: Cell::default(),
             converged_after: Cell::default(),
+            promotion_wait: Cell::default(),
             flipped: RefCell::default(),
             acknowledged: Cell::default(),
             acknowledged_key: Cell::default(),
@@ -263,7 +266,7 @@ impl World {
             Phase::Faults => return,
             Phase::Starting => START_WITHIN,
             Phase::Healing => SERVE_WITHIN,
-            Phase::Draining => DRAIN_WITHIN + CONVERGE_WITHIN,
+            Phase::Draining => DRAIN_WITHIN + CONVERGE_WITHIN + self.promotion_wait.get(),
             Phase::Reading => READ_WITHIN,
         };
         if now.saturating_sub(self.entered.get()) > longest && !self.is_violated() {

@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use duramen_client::{Client, NewTopic, ProducerOptions};
+use duramen_broker::limits::PROMOTE_WAIT;
+use duramen_client::{Client, NewTopic, ProducerOptions, ReplacementState};
 use duramen_types::{FeatureLevel, NodeId};
 
 use super::super::load::Load;
@@ -208,7 +209,7 @@ async fn converge(world: &World, client: &Client) {
         if behind.is_empty() || world.is_violated() {
             break;
         }
-        if world.now() > began + CONVERGE_WITHIN {
+        if world.now() > began + CONVERGE_WITHIN + world.promotion_wait.get() {
             return world.violated(format!("replicas did not converge: {}", behind.join("; ")));
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
@@ -233,6 +234,9 @@ async fn differing(world: &World, client: &Client) -> Vec<String> {
             let Some(key) = world.key(at, partition.id) else { continue };
             let group = world.keys.borrow()[key as usize].group();
             if let Some(replacement) = partition.replacement {
+                if replacement.state == ReplacementState::Promoting {
+                    world.promotion_wait.set(PROMOTE_WAIT);
+                }
                 differing.push(format!("a replica of {group} is being replaced: {replacement:?}"));
             }
             world.assignment.borrow_mut().insert(key, partition.replicas.clone());
