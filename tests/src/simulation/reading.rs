@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_client::{Client, ConsumerOptions, Start};
+use duramen_types::PartitionId;
 use tokio::time::timeout;
 
 use super::SimError;
@@ -39,7 +40,7 @@ pub(super) async fn read(
     world.insist(&format!("read {topic}"), async || try_read(world, client, topic).await).await
 }
 
-/// Fails if retention overtakes a consumer.
+/// Fails if retention overtakes the SDK's consumer.
 async fn try_read(world: &World, client: &Client, topic: &str) -> Result<Vec<Reading>, SimError> {
     let mut options = ConsumerOptions::default();
     let mut readings = Vec::new();
@@ -60,10 +61,8 @@ async fn try_read(world: &World, client: &Client, topic: &str) -> Result<Vec<Rea
         let once = (0..).zip(&readings);
         let again = once.clone().filter(|_| world.has_tier());
         for (partition, native) in once.chain(again) {
-            let offsets = native.offsets.clone();
-            let values = read_like_kafka(world, (topic, partition), offsets.clone()).await;
-            let values = values.ok_or("a Kafka client could not fetch")?.into_iter().collect();
-            if let Some(offset) = native.difference(&Reading { offsets, values }) {
+            let kafka = read_kept_like_kafka(world, client, (topic, partition), native).await?;
+            if let Some(offset) = native.difference(&kafka) {
                 world.violated(format!(
                     "the SDK and a Kafka client disagree at {topic}-{partition}/{offset}"
                 ));
@@ -71,4 +70,25 @@ async fn try_read(world: &World, client: &Client, topic: &str) -> Result<Vec<Rea
         }
     }
     Ok(readings)
+}
+
+/// Reads those offsets of an earlier reading that retention still keeps.
+async fn read_kept_like_kafka(
+    world: &World,
+    client: &Client,
+    (topic, partition): (&str, u32),
+    earlier: &Reading,
+) -> Result<Reading, SimError> {
+    let mut offsets = earlier.offsets.clone();
+    loop {
+        if let Some(values) = read_like_kafka(world, (topic, partition), offsets.clone()).await {
+            return Ok(Reading { offsets, values: values.into_iter().collect() });
+        }
+        let listed = client.admin().list_offsets(topic, &BTreeMap::new()).await?;
+        let kept = listed.get(&PartitionId::new(partition)).ok_or("a partition is not listed")?;
+        if kept.log_start_offset.get() <= offsets.start {
+            return Err("a Kafka client could not fetch".into());
+        }
+        offsets.start = kept.log_start_offset.get();
+    }
 }
