@@ -108,8 +108,8 @@ fn check_pair(history: &History, one: &Lease<'_>, other: &Lease<'_>) -> Result<(
     let is_shared = !is_same_worker && !one.held.is_empty() && other.held.contains(&call.end);
     let is_sooner = call.end < other.delivery.call.start;
     let is_undelayed = one.task.delay.is_zero() && other.task.delay.is_zero();
-    if is_shared && settings.stays("active.workers", "one", &(other.delivery.call.start..call.end))
-    {
+    let both_calls = other.delivery.call.start.min(call.start)..call.end;
+    if is_shared && settings.stays("active.workers", "one", &both_calls) {
         return Err("goes to a second active worker");
     }
     if history.share_order(one.task, other.task) {
