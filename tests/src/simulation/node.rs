@@ -158,6 +158,10 @@ impl Node {
         self.boots.get()
     }
 
+    pub(super) const fn skew_ms(&self) -> i64 {
+        self.skew_ms.get()
+    }
+
     /// Shifts the wall clock, in addition to the node's permanent clock offset.
     pub(super) fn set_skew_ms(&self, skew: i64) {
         self.skew_ms.set(skew);

@@ -132,12 +132,16 @@ impl Plan {
         self.sickness.is_none_or(|it| it.episode.at + it.episode.lasts < at)
     }
 
+    /// Whether a majority may have the same wrong time. The checks of most loads rely on its time.
+    pub(in crate::simulation) fn allows_wrong_time(&self) -> bool {
+        let timeless = [Load::Records, Load::Kafka, Load::Bulk, Load::Group];
+        self.loads.iter().all(|it| timeless.contains(it))
+    }
+
     /// Nodes share their source of time, and equal disks fill up together.
     fn draw_common_fault(&self) -> Option<Episode> {
         let rng = Rng::new(self.seed, 11);
-        // The checks of the other loads rely on the time of the majority.
-        let timeless = [Load::Records, Load::Kafka, Load::Bulk, Load::Group];
-        let kind = if self.loads.iter().all(|it| timeless.contains(it)) && rng.percent(40) {
+        let kind = if self.allows_wrong_time() && rng.percent(40) {
             FaultKind::Clock
         } else if rng.percent(30) {
             FaultKind::DiskFull
