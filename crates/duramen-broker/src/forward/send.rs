@@ -53,7 +53,8 @@ pub(crate) async fn route<F: Future<Output = Result<Answer, BrokerError>>>(
                 }
                 None
             }
-            result => return Ok(result?),
+            Err(failure) => return Err(final_error(error, failure)),
+            Ok(answer) => return Ok(answer),
         };
         note_leader(local, id, leader);
         if leader.is_some() && std::mem::take(&mut may_redirect) {
@@ -75,6 +76,13 @@ pub(crate) async fn route<F: Future<Output = Result<Answer, BrokerError>>>(
             () = sleep(limits::FORWARD_RETRY) => {}
         }
     }
+}
+
+/// A refusal for lack of room claims that the call had no effect, which an earlier attempt may have
+/// had. Other refusals are about the call itself, so a further attempt would not help.
+fn final_error(earlier: BrokerError, last: Failure) -> BrokerError {
+    let lacks_room = matches!(last, Failure::Overloaded | Failure::DiskFull | Failure::QueueFull);
+    if lacks_room && matches!(earlier, BrokerError::UnknownOutcome) { earlier } else { last.into() }
 }
 
 fn is_replicated(local: &ServingNode, id: TopicPartition) -> bool {
@@ -137,5 +145,22 @@ pub(crate) async fn send(
         Ok(result) => format::decode(&result)?,
         Err(Unanswered::NotSent) => Err(Failure::NotLeader(None)),
         Err(Unanswered::Lost) => Err(Failure::UnknownOutcome),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lack_of_room_does_not_hide_an_unknown_attempt() {
+        for last in [Failure::Overloaded, Failure::DiskFull, Failure::QueueFull] {
+            let error = final_error(BrokerError::UnknownOutcome, last);
+            assert!(matches!(error, BrokerError::UnknownOutcome), "{error}");
+        }
+        let error = final_error(BrokerError::NoLeader, Failure::DiskFull);
+        assert!(matches!(error, BrokerError::DiskFull), "{error}");
+        let error = final_error(BrokerError::UnknownOutcome, Failure::UnknownProducer);
+        assert!(matches!(error, BrokerError::UnknownProducer), "{error}");
     }
 }

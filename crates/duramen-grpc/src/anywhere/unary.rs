@@ -111,13 +111,17 @@ impl Unary<'_> {
                 // Another node may have created the topic a moment ago.
                 ErrorCode::UnknownTopic if !is_fresh => {
                     if self.node.broker.housekeeping().refresh_metadata().await.is_err() {
-                        return Err(failed);
+                        return Err(lost.unwrap_or(failed));
                     }
                     is_fresh = true;
                 }
                 ErrorCode::NotLeader | ErrorCode::Unavailable => {}
                 ErrorCode::ShuttingDown if leader.is_some() => {}
                 ErrorCode::UnknownOutcome if is_repeatable => lost = Some(failed.clone()),
+                // These claim that the call had no effect, which a lost attempt may have had.
+                ErrorCode::ShuttingDown | ErrorCode::Overloaded | ErrorCode::DiskFull => {
+                    return Err(lost.unwrap_or(failed));
+                }
                 _ => return Err(failed),
             }
             if Instant::now() >= deadline {
