@@ -160,7 +160,7 @@ pub const COORDINATOR_PAUSES_MAX: usize = 3;
 /// a thread and may keep a copy of its group.
 pub const GROUP_COMPUTATIONS_MAX: usize = 4;
 
-/// How often a waiting call of a classic member checks that its coordinator still has a majority.
+/// How often a waiting call of a group checks that its coordinator still has a majority.
 pub const COORDINATOR_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often a coordinator checks for unused groups.

@@ -9,9 +9,13 @@ use std::time::Duration;
 use duramen_client::{GroupEvent, GroupOptions, GroupSubscription, NewTopic};
 use duramen_tests::kafka::KafkaWire;
 use kafka_protocol::ResponseError;
-use kafka_protocol::messages::JoinGroupRequest;
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
+use kafka_protocol::messages::offset_commit_request::{
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use kafka_protocol::messages::{JoinGroupRequest, OffsetCommitRequest};
 use kafka_protocol::protocol::StrBytes;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{sleep, timeout};
 
 use crate::tier::harness::{Scene, play_with};
@@ -81,6 +85,11 @@ fn member_leaves_an_isolated_coordinator_within_its_session() {
     });
 }
 
+async fn connect_to_coordinator(scene: &Scene) -> KafkaWire<impl AsyncRead + AsyncWrite + Unpin> {
+    let address = format!("node{}:9092", coordinator(scene).await);
+    KafkaWire::new(scene.env.net.connect(&address).await.unwrap())
+}
+
 /// Joins as a new member of Kafka's classic protocol. Returns the error code.
 async fn join(scene: &Scene) -> i16 {
     let request = JoinGroupRequest::default()
@@ -89,9 +98,7 @@ async fn join(scene: &Scene) -> i16 {
         .with_rebalance_timeout_ms(60_000)
         .with_protocol_type("test".into())
         .with_protocols(vec![JoinGroupRequestProtocol::default().with_name("any".into())]);
-    let address = format!("node{}:9092", coordinator(scene).await);
-    let stream = scene.env.net.connect(&address).await.unwrap();
-    KafkaWire::new(stream).call(&request, 3).await.unwrap().error_code
+    connect_to_coordinator(scene).await.call(&request, 3).await.unwrap().error_code
 }
 
 #[test]
@@ -104,6 +111,32 @@ fn waiting_join_leaves_an_isolated_coordinator() {
         assert!(timeout(Duration::from_secs(1), &mut second).await.is_err());
         let waiting = timeout(SESSION, second);
         let (is_replaced, code) = futures::join!(cut_coordinator(scene, pair), waiting);
+        assert_eq!(code.ok(), is_replaced.then_some(ResponseError::NotCoordinator.code()));
+        is_replaced
+    });
+}
+
+#[test]
+fn waiting_commit_leaves_an_isolated_coordinator() {
+    play_all_pairs(async |scene: &Scene, pair| {
+        scene.client.groups().reset("g", &[], None).await.unwrap();
+        let topic = OffsetCommitRequestTopic::default()
+            .with_name(StrBytes::from("t").into())
+            .with_partitions(vec![OffsetCommitRequestPartition::default()]);
+        let request = OffsetCommitRequest::default()
+            .with_group_id(StrBytes::from("g").into())
+            .with_topics(vec![topic]);
+        let mut wire = connect_to_coordinator(scene).await;
+        let committing = timeout(SESSION / 2, async {
+            loop {
+                let answer = wire.call(&request, 7).await.unwrap();
+                let code = answer.topics[0].partitions[0].error_code;
+                if code != 0 {
+                    return code;
+                }
+            }
+        });
+        let (is_replaced, code) = futures::join!(cut_coordinator(scene, pair), committing);
         assert_eq!(code.ok(), is_replaced.then_some(ResponseError::NotCoordinator.code()));
         is_replaced
     });

@@ -16,7 +16,6 @@ use duramen_types::{ErrorKind, FeatureLevel, Term};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::sync::oneshot;
-use tokio::time::timeout;
 
 use super::pauses::Pauses;
 use super::shard::Shard;
@@ -250,20 +249,18 @@ impl Shard {
     ) -> Result<Answer, BrokerError> {
         self.require(FeatureLevel::ONE)?;
         let registered = self.with_lead(term, |_, lead| lead.classic.register(bytes));
-        let (call, mut answer) = registered.ok_or(BrokerError::NoLeader)??;
+        let (call, answer) = registered.ok_or(BrokerError::NoLeader)??;
         let started = self.change_classic(term, name, |group, now| ((), start(group, now, call)));
         if let Err(error) = started {
             self.with_lead(term, |_, lead| lead.classic.calls.remove(&call));
             return Err(error);
         }
-        while !self.group.has_lost_majority() {
-            if let Ok(answer) = timeout(limits::COORDINATOR_CHECK_INTERVAL, &mut answer).await {
-                // The call is dropped without an answer when this node stops coordinating the group.
-                return answer.map_err(|_| BrokerError::NoLeader);
-            }
+        tokio::select! {
+            biased;
+            // The call is dropped without an answer when this node stops coordinating the group.
+            answer = answer => answer.map_err(|_| BrokerError::NoLeader),
+            () = self.until_majority_lost() => Err(BrokerError::NoLeader),
         }
-        // The other members rebalance at the next coordinator.
-        Err(BrokerError::NoLeader)
     }
 }
 

@@ -310,7 +310,22 @@ impl Shard {
         action: Action,
     ) -> Result<Outcome, BrokerError> {
         let change = Change::Group { group: group.clone(), action };
-        self.submit(term, change).await?.outcome().await
+        tokio::select! {
+            biased;
+            outcome = async { self.submit(term, change).await?.outcome().await } => outcome,
+            () = self.until_majority_lost() => Err(BrokerError::UnknownOutcome),
+        }
+    }
+
+    /// Returns once the other replicas have probably elected another coordinator. A call that waited
+    /// any longer would keep its member from finding that one.
+    pub(super) async fn until_majority_lost(&self) {
+        loop {
+            tokio::time::sleep(limits::COORDINATOR_CHECK_INTERVAL).await;
+            if self.group.has_lost_majority() {
+                return;
+            }
+        }
     }
 
     /// Resets a member's session timeout. Returns the member's epoch.
