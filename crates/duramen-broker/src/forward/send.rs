@@ -53,8 +53,10 @@ pub(crate) async fn route<F: Future<Output = Result<Answer, BrokerError>>>(
                 }
                 None
             }
-            Err(failure) => return Err(final_error(error, failure)),
-            Ok(answer) => return Ok(answer),
+            Err(failure) if matches!(call, LeaderCall::Queue(..) | LeaderCall::Transaction(_)) => {
+                return Err(final_error(error, failure));
+            }
+            result => return Ok(result?),
         };
         note_leader(local, id, leader);
         if leader.is_some() && std::mem::take(&mut may_redirect) {
@@ -79,9 +81,10 @@ pub(crate) async fn route<F: Future<Output = Result<Answer, BrokerError>>>(
 }
 
 /// A refusal for lack of room claims that the call had no effect, which an earlier attempt may have
-/// had. Other refusals are about the call itself, so a further attempt would not help.
+/// had. The errors of queues and transactions stay, because their callers act on them.
 fn final_error(earlier: BrokerError, last: Failure) -> BrokerError {
-    let lacks_room = matches!(last, Failure::Overloaded | Failure::DiskFull | Failure::QueueFull);
+    let lacks_room =
+        matches!(last, Failure::Overloaded | Failure::DiskFull | Failure::TooManyProducers);
     if lacks_room && matches!(earlier, BrokerError::UnknownOutcome) { earlier } else { last.into() }
 }
 
@@ -154,7 +157,7 @@ mod tests {
 
     #[test]
     fn lack_of_room_does_not_hide_an_unknown_attempt() {
-        for last in [Failure::Overloaded, Failure::DiskFull, Failure::QueueFull] {
+        for last in [Failure::Overloaded, Failure::DiskFull, Failure::TooManyProducers] {
             let error = final_error(BrokerError::UnknownOutcome, last);
             assert!(matches!(error, BrokerError::UnknownOutcome), "{error}");
         }

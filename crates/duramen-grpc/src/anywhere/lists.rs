@@ -12,7 +12,7 @@ use prost::Message;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
-use super::unary::{Unary, leader_in};
+use super::unary::{Kind, Unary, leader_in};
 use super::{format, require_level};
 use crate::error::{self, group_status, status};
 use crate::group::translate::page;
@@ -25,7 +25,7 @@ impl Unary<'_> {
         message: Bytes,
     ) -> Result<v1::ListOffsetsResponse, Status> {
         let mut all: v1::ListOffsetsResponse =
-            format::message(self.follow(message.clone(), true).await?)?;
+            format::message(self.follow(message.clone(), Kind::Offsets).await?)?;
         let mut request: v1::ListOffsetsRequest = format::message(message)?;
         let asked = std::mem::take(&mut request.partitions);
         let deadline = Instant::now() + LEADER_WAIT;

@@ -88,17 +88,13 @@ impl Unary<'_> {
             Kind::Groups => {
                 call.list_groups(format::message(message)?).await?.encode_to_vec().into()
             }
-            _ => call.follow(message, kind != Kind::Changing).await?,
+            _ => call.follow(message, kind).await?,
         };
         Charged::to(&account, Encoded(response))
     }
 
     /// Runs the call until a leader has answered, or the wait for one is over.
-    pub(super) async fn follow(
-        &self,
-        message: Bytes,
-        is_repeatable: bool,
-    ) -> Result<Bytes, Status> {
+    pub(super) async fn follow(&self, message: Bytes, kind: Kind) -> Result<Bytes, Status> {
         let deadline = Instant::now() + LEADER_WAIT;
         let (mut leader, mut is_fresh, mut lost) = (None, false, None);
         loop {
@@ -117,9 +113,11 @@ impl Unary<'_> {
                 }
                 ErrorCode::NotLeader | ErrorCode::Unavailable => {}
                 ErrorCode::ShuttingDown if leader.is_some() => {}
-                ErrorCode::UnknownOutcome if is_repeatable => lost = Some(failed.clone()),
+                ErrorCode::UnknownOutcome if kind != Kind::Changing => lost = Some(failed.clone()),
                 // These claim that the call had no effect, which a lost attempt may have had.
-                ErrorCode::ShuttingDown | ErrorCode::Overloaded | ErrorCode::DiskFull => {
+                ErrorCode::ShuttingDown | ErrorCode::Overloaded | ErrorCode::DiskFull
+                    if kind == Kind::Large =>
+                {
                     return Err(lost.unwrap_or(failed));
                 }
                 _ => return Err(failed),
