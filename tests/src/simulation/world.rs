@@ -151,6 +151,8 @@ pub(super) struct World {
     /// Time from then until every partition was available, and until all replicas were identical.
     pub(super) served_after: Cell<Option<Duration>>,
     pub(super) converged_after: Cell<Option<Duration>>,
+    /// The node that has lost its disk.
+    pub(super) wiped: Cell<Option<NodeId>>,
     /// Further time to converge, in which a leader may wait for a promoted replica that was lost.
     pub(super) promotion_wait: Cell<Duration>,
     /// The place of a flipped bit. If no reader encounters it, the run continues until the scrubber
@@ -197,6 +199,7 @@ impl World {
             unserved: RefCell::default(),
             served_after: Cell::default(),
             converged_after: Cell::default(),
+            wiped: Cell::default(),
             promotion_wait: Cell::default(),
             flipped: RefCell::default(),
             acknowledged: Cell::default(),

@@ -234,7 +234,9 @@ async fn differing(world: &World, client: &Client) -> Vec<String> {
             let Some(key) = world.key(at, partition.id) else { continue };
             let group = world.keys.borrow()[key as usize].group();
             if let Some(replacement) = partition.replacement {
-                if replacement.state == ReplacementState::Promoting {
+                let may_be_lost =
+                    replacement.from != replacement.to && world.wiped.get() == Some(replacement.to);
+                if may_be_lost && replacement.state == ReplacementState::Promoting {
                     world.promotion_wait.set(PROMOTE_WAIT);
                 }
                 differing.push(format!("a replica of {group} is being replaced: {replacement:?}"));

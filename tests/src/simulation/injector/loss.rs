@@ -47,6 +47,7 @@ impl Injector {
         let back = sim.elapsed() + Duration::from_millis(self.rng.of(200..=5_000));
         self.power_off(sim, &node, Some(CrashMode::KeepNone), back);
         let wiped = node.wipe();
+        self.world.wiped.set(Some(node.id()));
         self.world.note(format_args!("{} is wiped: {wiped:?}", node.name));
     }
 
