@@ -25,7 +25,7 @@ const POLL: Duration = Duration::from_millis(500);
 
 /// After the load has ended, it stops after two sessions and this long without a record. A crashed
 /// member gets a second session when the group returns to its preferred coordinator.
-const IDLE: Duration = Duration::from_secs(4);
+const IDLE: Duration = Duration::from_secs(6);
 
 struct Reader {
     world: Rc<World>,
