@@ -234,10 +234,10 @@ impl Injector {
         // majority is the cluster's time, by which records rightly expire.
         let days = 40 + (node.number % 3).cast_signed();
         let by: i64 = self.rng.pick(&[900, 30_000, 3_600_000, days * 24 * 3_600_000]);
-        let mut skew = if self.rng.percent(50) { by } else { -by };
+        let skew = if self.rng.percent(50) { by } else { -by };
         let is_shared = self.nodes.iter().any(|other| other.skew_ms() == skew);
         if is_shared && !self.world.plan.allows_wrong_time() {
-            skew = -skew;
+            return;
         }
         node.set_skew_ms(skew);
         self.began(sim, episode, &[Rc::clone(&node)], Undo::Clock(node));
