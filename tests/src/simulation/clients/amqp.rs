@@ -151,9 +151,15 @@ impl Clients<'_> {
     }
 
     async fn publish(&self, channel: &mut Channel) -> Outcome {
+        let mut news_due = self.world.now();
         while !self.world.is_load_over() {
             let number = self.next_number();
-            let key = if number.is_multiple_of(8) { "job.news" } else { "job.plain" };
+            // The subscriber needs news for its progress, even if confirms are slow.
+            let is_news = self.world.now() >= news_due;
+            if is_news {
+                news_due = self.world.now() + 3 * RETRY;
+            }
+            let key = if is_news { "job.news" } else { "job.plain" };
             self.check(channel.publish(EXCHANGE, key, number).await?, number, "had no queue");
             self.confirmed.borrow_mut().insert(number);
             self.world.acknowledged.update(|count| count + 1);
