@@ -32,6 +32,8 @@ pub(super) struct Reader<'a> {
     pub(super) partition: u32,
     offset: u64,
     fetch_bytes: i32,
+    /// The node that answered the last fetch.
+    leader: Option<String>,
     last_stable_offset: i64,
     /// The offsets and values of the records that it has read.
     pub(super) values: Vec<(u64, Bytes)>,
@@ -39,12 +41,23 @@ pub(super) struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     pub(super) const fn new(topic: &'a str, partition: u32, offset: u64, fetch_bytes: i32) -> Self {
-        Self { topic, partition, offset, fetch_bytes, last_stable_offset: 0, values: Vec::new() }
+        Self {
+            topic,
+            partition,
+            offset,
+            fetch_bytes,
+            leader: None,
+            last_stable_offset: 0,
+            values: Vec::new(),
+        }
     }
 
     /// Fetches once. Returns whether everything is read and no transaction is open.
     pub(super) async fn fetch(&mut self, world: &World, links: &mut Links) -> Option<bool> {
-        let leader = links.leader(&world.plan, (self.topic, self.partition)).await?;
+        let leader = match self.leader.take() {
+            Some(leader) => leader,
+            None => links.leader(&world.plan, (self.topic, self.partition)).await?,
+        };
         let partition = FetchPartition::default()
             .with_partition(self.partition.cast_signed())
             .with_fetch_offset(self.offset.cast_signed())
@@ -54,6 +67,7 @@ impl<'a> Reader<'a> {
         let request = FetchRequest::default().with_isolation_level(1).with_topics(vec![topic]);
         let mut fetched = links.call(&leader, &request, 12).await.ok()?;
         let fetched = fetched.responses.pop()?.partitions.pop().filter(|it| it.error_code == 0)?;
+        self.leader = Some(leader);
         if fetched.last_stable_offset
             < std::mem::replace(&mut self.last_stable_offset, fetched.last_stable_offset)
         {
