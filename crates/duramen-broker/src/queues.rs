@@ -15,6 +15,7 @@ mod jobs;
 mod leader;
 mod lease;
 mod memory;
+pub(crate) mod next_starts;
 mod outputs;
 pub(crate) mod own_topic;
 pub(crate) mod owners;

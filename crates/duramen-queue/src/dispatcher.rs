@@ -67,8 +67,6 @@ pub struct Dispatcher {
     contents: Vec<Change>,
     /// The high watermark of the last round.
     end_offset: Offset,
-    /// Records before this offset are deleted or about to be trimmed.
-    start_offset: Offset,
     open_messages: usize,
 }
 
@@ -84,6 +82,8 @@ struct Queues {
     waiting: BTreeSet<LedgerId>,
     /// The queues that reject producers.
     full: BTreeSet<LedgerId>,
+    /// A client has deleted the records before this offset.
+    first_offset: Offset,
 }
 
 impl Dispatcher {
@@ -102,7 +102,6 @@ impl Dispatcher {
             records: Records::new(cache),
             contents: Vec::new(),
             end_offset: Offset::ZERO,
-            start_offset: Offset::ZERO,
             open_messages,
         }
     }
@@ -167,7 +166,7 @@ impl Dispatcher {
             now,
             partition,
             records: &mut self.records,
-            offsets: offsets.start.max(self.start_offset)..offsets.end,
+            offsets: offsets.start.max(self.queues.first_offset)..offsets.end,
             open_messages: self.open_messages,
             outbox_bytes: self.sender.outbox.bytes,
             draft: Draft::default(),
@@ -195,7 +194,7 @@ impl Dispatcher {
         }
         self.queues.step(&mut round)?;
         let sendings = self.sender.step(&mut round)?;
-        (self.start_offset, self.open_messages) = (round.offsets.start, round.open_messages);
+        self.open_messages = round.open_messages;
         let Draft { mut changes, contents, replies, responses, .. } = round.draft;
         self.records.make_room();
         self.contents = contents.into_changes().collect();
@@ -240,6 +239,7 @@ impl Queues {
     fn define(&mut self, round: &mut Round<'_>, new: Definitions) -> Result<(), ReadError> {
         let first_offset = new.first_offset.min(round.offsets.end);
         round.offsets.start = round.offsets.start.max(first_offset);
+        self.first_offset = self.first_offset.max(first_offset);
         for (id, queue) in self.running.extract_if(.., |id, _| !new.policies.contains_key(id)) {
             self.timers.remove(&(queue.timer.unwrap_or_default(), id));
             self.full.remove(&id);

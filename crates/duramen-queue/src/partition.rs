@@ -18,7 +18,8 @@ pub trait Partition {
     /// The topic's name and the partition's number.
     fn name(&self) -> (&str, PartitionId);
 
-    /// The offsets from the log start to the last stable offset.
+    /// The offsets from the log start to the last stable offset. While a deletion is being prepared,
+    /// they must begin at its new start. They begin earlier again if it is abandoned.
     fn offsets(&self) -> Range<Offset>;
 
     /// The cluster's feature level.

@@ -99,8 +99,8 @@ async fn status(scene: &Scene, node: u64) -> TierStatus {
     scene.views().await.remove(0).replicas.remove(&node).unwrap()
 }
 
-/// Raises the local retention while many queues copy the first record, one after the other.
-async fn abandon_offload(scene: &Scene) {
+/// Restores a retention while many queues copy the first record, one after the other.
+async fn abandon_trim(scene: &Scene, key: &str, restored: &str) {
     let mut queues = Vec::new();
     for number in 0..30 {
         let queue = create(scene, &format!("other-{number}"), &[]).await;
@@ -109,21 +109,34 @@ async fn abandon_offload(scene: &Scene) {
     }
     let leader = scene.leader().await;
     let with_copy = status(scene, leader).await.local_bytes + value(0).len() as u64;
-    scene.set("local.retention.ms", "1000").await.unwrap();
+    scene.set(key, "1000").await.unwrap();
     scene.reach(|it| it.local_bytes >= with_copy).await;
-    scene.set("local.retention.ms", "-2").await.unwrap();
+    scene.set(key, restored).await.unwrap();
     pass(2).await;
-    assert_eq!(status(scene, leader).await.local_start_offset.get(), 0, "the offload has finished");
+    assert_eq!(status(scene, leader).await.local_start_offset.get(), 0, "the trim has finished");
     for queue in queues {
         queue.delete().await.unwrap();
     }
 }
 
 #[test]
+fn new_queue_gets_the_records_of_an_abandoned_trim() {
+    play(3, async |scene| {
+        scene.set("local.retention.ms", "-2").await.unwrap();
+        scene.set("remote.log.copy.disable", "true").await.unwrap();
+        scene.write(0..1).await;
+        abandon_trim(scene, "retention.ms", "-1").await;
+        scene.write(1..2).await;
+        scene.assert_has(0..2).await;
+        finish(&create(scene, "jobs", &[]).await, 0..2).await;
+    });
+}
+
+#[test]
 fn trim_past_the_uploads_keeps_the_object_of_an_uncopied_message() {
     play(3, async |scene| {
         upload_one_of_ten(scene).await;
-        abandon_offload(scene).await;
+        abandon_trim(scene, "local.retention.ms", "-2").await;
         // Without room, the tier cannot copy the message and drop its object.
         for disk in &scene.disks {
             disk.set_capacity(Some(60 << 20));

@@ -226,13 +226,7 @@ impl Actor {
         let next_start = local.env.tasks.blocking("queue-start", reading).await;
         let next_start = next_start.map_err(unreadable)?.unwrap_or_default();
         let tier = self.view.group.progress().borrow().tier();
-        if tier.start < next_start && next_start <= tier.end {
-            self.view.next_starts.local.raise(next_start);
-            // An earlier trim may have passed the uploads, and still be waiting for this disk.
-            self.view.next_starts.log.raise(tier.start);
-        } else {
-            self.view.next_starts.log.raise(next_start);
-        }
+        self.view.next_starts.note_committed(next_start, tier);
         let cache = Arc::clone(&self.view.queues.shared.cache);
         Ok(Box::new(Dispatcher::new(ledgers, self.parsed.definitions.clone(), cache)))
     }

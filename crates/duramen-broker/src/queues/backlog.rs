@@ -54,7 +54,7 @@ impl View {
 
     pub(super) fn search_tier(&self, time: Timestamp) -> Poll<Option<Offset>> {
         // The round searches the rest on disk, so no trim that is under way may reach it.
-        let until = self.group.local_start_offset().max(self.next_starts.local.get());
+        let until = self.group.local_start_offset().max(self.next_starts.local());
         let Some(list) = self.group.tier() else { return Poll::Ready(None) };
         let start = self.group.progress().borrow().log_start_offset;
         if self.group.read_append_time(until).ok().flatten().is_some_and(|first| first < time) {

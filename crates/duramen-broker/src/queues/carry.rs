@@ -10,6 +10,7 @@ use duramen_raft::{DiskRoom, RaftGroup};
 use duramen_types::{FeatureLevel, LedgerId, Offset, Term, TopicId, TopicPartition};
 
 use super::Queues;
+use super::next_starts::Announcement;
 use super::shared::ReplicaQueues;
 use crate::access::serving_node::ServingNode;
 use crate::error::BrokerError;
@@ -36,10 +37,12 @@ pub(crate) struct LedQueues<'a> {
 impl LedQueues<'_> {
     /// Returns when no queue needs anything before a new start. The queues skip the records before it
     /// that they have not examined, so the deletion must be confirmed.
-    pub(crate) async fn prepare_deletion(&self, carry: Carry) -> Result<(), CarryError> {
+    pub(crate) async fn prepare_deletion(&self, carry: Carry) -> Result<Announcement, CarryError> {
         // A queue that is created or reset from now on begins after the new start.
-        ReplicaQueues::of(self.handle).next_starts(self.term).log.raise(carry.start_offset);
-        self.call_each(carry, Call::Carry).await
+        let starts = ReplicaQueues::of(self.handle).next_starts(self.term);
+        let announcement = starts.announce(carry.start_offset);
+        self.call_each(carry, Call::Carry).await?;
+        Ok(announcement)
     }
 
     /// Returns when the queues expect the records before a new start only in the tier. They may copy
@@ -49,7 +52,7 @@ impl LedQueues<'_> {
         carry: Carry,
         first: Offset,
     ) -> Result<(), CarryError> {
-        ReplicaQueues::of(self.handle).next_starts(self.term).local.raise(carry.start_offset);
+        ReplicaQueues::of(self.handle).next_starts(self.term).raise_local(carry.start_offset);
         self.call_each(carry, |carry| Call::Offload(carry, first)).await
     }
 

@@ -1,7 +1,6 @@
 //! The state of queues that the node and its replicas hold.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use duramen_env::TaskHandle;
@@ -9,9 +8,10 @@ use duramen_env::panics::lock;
 use duramen_node::{MemoryBudget, OpenReplica};
 use duramen_queue::{CacheMemory, Call, Reply, WorkerReply};
 use duramen_record::PlainRecord;
-use duramen_types::{LedgerId, Offset, Term, TopicId};
+use duramen_types::{LedgerId, Term, TopicId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
+use super::next_starts::NextStarts;
 use crate::access::authorize::Caller;
 use crate::error::BrokerError;
 use crate::metrics;
@@ -70,28 +70,6 @@ impl ReplicaQueues {
             *starts = NextStarts::default();
         }
         if term == *latest { starts.clone() } else { NextStarts::default() }
-    }
-}
-
-/// The trims in progress. Clones share them.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct NextStarts {
-    pub(crate) log: NextStart,
-    /// For a trim whose records stay in the tier.
-    pub(crate) local: NextStart,
-}
-
-/// The first offset that remains after the trim in progress. Queues examine nothing before it.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct NextStart(Arc<AtomicU64>);
-
-impl NextStart {
-    pub(crate) fn raise(&self, offset: Offset) {
-        self.0.fetch_max(offset.get(), Ordering::SeqCst);
-    }
-
-    pub(super) fn get(&self) -> Offset {
-        Offset::new(self.0.load(Ordering::SeqCst))
     }
 }
 

@@ -24,7 +24,7 @@ use tokio::time::Instant;
 
 use super::Queues;
 use super::carry::has_room_for_copies;
-use super::shared::NextStarts;
+use super::next_starts::NextStarts;
 use crate::access::authorize::{Caller, Operation, Resource};
 use crate::access::serving_node::ServingNode;
 use crate::cold::Loaded;
@@ -137,7 +137,7 @@ impl Partition for View {
     }
 
     fn offsets(&self) -> Range<Offset> {
-        let next_start = self.next_starts.log.get();
+        let next_start = self.next_starts.log();
         let progress = *self.group.progress().borrow();
         let start = progress.first_stored_offset().max(next_start);
         start..progress.last_stable_offset.max(start.min(progress.high_watermark))
@@ -161,7 +161,7 @@ impl Partition for View {
 
     fn cold_end(&self) -> Offset {
         let now = *self.group.progress().borrow();
-        self.next_starts.local.get().max(now.local_start_offset).min(now.tier_end_offset)
+        self.next_starts.local().max(now.local_start_offset).min(now.tier_end_offset)
     }
 
     fn is_loaded(&self, offset: Offset) -> bool {

@@ -31,6 +31,8 @@ use crate::queues::Queues;
 use crate::queues::carry::{
     CarryError, LedQueues, holds_switch_off, may_copy, queues_of, uncopied_end,
 };
+use crate::queues::next_starts::kept_in_tier;
+use crate::queues::shared::ReplicaQueues;
 use crate::{limits, metrics};
 
 /// Why a trim that is due was not made.
@@ -158,7 +160,7 @@ fn plan(local: &ServingNode, id: TopicPartition, handle: Arc<OpenReplica>) -> Op
 
 /// Returns how far a replica with an exhausted disk trims on its own: as far as it is certain that
 /// no queue needs the segments.
-fn local_trim(local: &ServingNode, trim: &Trim) -> Option<TrimTarget> {
+fn local_trim(local: &ServingNode, trim: &Trim) -> Option<QueueTrim> {
     if local.host.disk_room() != DiskRoom::Exhausted {
         return None;
     }
@@ -173,7 +175,7 @@ fn local_trim(local: &ServingNode, trim: &Trim) -> Option<TrimTarget> {
     let without_ledgers = || Some(read()).filter(|(_, known)| *known == MetadataIndex::ZERO);
     let (limited, known) = group.if_all_applied(read).or_else(without_ledgers)?;
     let has_all_ledgers = queues_of(local, trim.id).iter().all(|it| it.0.get() <= known.get());
-    has_all_ledgers.then_some(limited?.target)
+    has_all_ledgers.then_some(limited?)
 }
 
 /// Returns the new log start that this replica should propose, if it has led since the plan.
@@ -228,16 +230,22 @@ async fn execute(
         return Ok(());
     }
     let id = trim.id;
-    if let Some(target) = local_trim(local, trim) {
+    let group = &trim.handle.group;
+    if let Some(QueueTrim { target, carry }) = local_trim(local, trim) {
         tracing::info!(partition = %id, bytes = target.bytes, "trimming the log of this replica");
         Rare::ReplicaTrimsAlone.reach();
+        if let Some(term) = group.serving_term() {
+            // This cannot be taken back, even if the replicated trim is abandoned.
+            let starts = ReplicaQueues::of(&trim.handle).next_starts(term);
+            starts.note_committed(carry.start_offset, kept_in_tier(group, trim.tier));
+        }
         trim.apply_locally(target);
     }
     let Some((QueueTrim { target, carry }, term)) = replicated_trim(local, trim) else {
         return Ok(());
     };
-    let group = &trim.handle.group;
     let queues = LedQueues { queues, local, id, handle: &trim.handle, term };
+    let mut announcement = None;
     if trim.tier.is_some() && carry.start_offset <= group.uploaded_end() {
         queues.prepare_offload(carry, group.local_start_offset()).await?;
     } else if trim.tier.is_some()
@@ -246,16 +254,22 @@ async fn execute(
         // A queue was reset after the plan.
         return Ok(());
     } else {
-        queues.prepare_deletion(carry).await?;
+        announcement = Some(queues.prepare_deletion(carry).await?);
     }
     // The copies may have taken long. If the retention was raised meanwhile, the records stay.
     if trim.has_lost_uploads() || !trim.is_allowed(&local.metadata().state()) {
         return Ok(());
     }
-    let committed = if tiered::drops_objects(local, trim, carry.start_offset) {
-        trim.commit_with_objects(target, carry.start_offset, term).await
-    } else {
-        trim.commit(target, term).await
+    let committing = async {
+        if tiered::drops_objects(local, trim, carry.start_offset) {
+            trim.commit_with_objects(target, carry.start_offset, term).await
+        } else {
+            trim.commit(target, term).await
+        }
+    };
+    let committed = match announcement {
+        Some(announcement) => announcement.commit(group, trim.tier, committing).await,
+        None => committing.await,
     };
     committed.map_err(TrimError::Commit)?;
     if target.bytes == 0 {

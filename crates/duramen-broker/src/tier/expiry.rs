@@ -147,11 +147,12 @@ impl Job {
             if !self.is_switched_off() && self.is_needed(dropped.clone()) {
                 return Ok(());
             }
-            queues.prepare_deletion(carry_of(dropped)).await.map_err(failed)?;
+            let announcement = queues.prepare_deletion(carry_of(dropped)).await.map_err(failed)?;
             if !trim.is_allowed(&self.local.metadata().state()) {
                 return Ok(());
             }
-            trim.commit(&self.handle.group, self.term).await?;
+            let group = &self.handle.group;
+            announcement.commit(group, self.config, trim.commit(group, self.term)).await?;
         }
         Ok(())
     }

@@ -60,15 +60,19 @@ fn interrupted_carry_copies_each_message_once() {
 }
 
 #[test]
-fn no_queue_opens_a_message_before_an_announced_log_start() {
-    let mut queue = Harness::new("", &["a"]);
-    queue.call(Call::Carry(queue.log.end())).unwrap();
-    queue.produce(&["b"]);
-    queue.call(Call::Reset { to: Start::Earliest, request: Some(1) }).unwrap();
-    queue.define(SECOND, "start=earliest");
-    for ledger in [FIRST, SECOND] {
-        queue.ledger = ledger;
-        assert_eq!(queue.take(9), [1]);
+fn announced_log_start_holds_until_it_is_withdrawn() {
+    for (start, delivered) in [(1, vec![1]), (0, vec![0, 1])] {
+        let mut queue = Harness::new("", &["a"]);
+        queue.log.offsets.start = at(1);
+        queue.call(Call::Carry(queue.log.end())).unwrap();
+        queue.log.offsets.start = at(start);
+        queue.produce(&["b"]);
+        queue.call(Call::Reset { to: Start::Earliest, request: Some(1) }).unwrap();
+        queue.define(SECOND, "start=earliest");
+        for ledger in [FIRST, SECOND] {
+            queue.ledger = ledger;
+            assert_eq!(queue.take(9), delivered);
+        }
     }
 }
 
