@@ -155,6 +155,21 @@ fn cluster_works_beside_a_hung_disk_and_after_its_restore() {
 
 #[test]
 #[ignore = "long"]
+fn exclusive_queue_beside_a_hung_disk_blocks_no_publisher_and_is_deleted() {
+    let output = Command::new(env!("CARGO_BIN_EXE_duramen-sim"))
+        .args(["run", "39321", "--trace"])
+        .env("RUST_LOG", "duramen_amqp=info")
+        .output()
+        .unwrap();
+    let log = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && log.contains("deleting an exclusive queue"), "{log}");
+    let trace = String::from_utf8_lossy(&output.stdout);
+    let (sickness, _) = trace.split_once("hung-disk has ended").unwrap();
+    assert!(!sickness.contains("ended: Silent"), "a client has timed out");
+}
+
+#[test]
+#[ignore = "long"]
 fn earlier_release_is_upgraded_under_load_and_faults() {
     reach(4, &["--bulk"], &[Rare::LevelIsRaised]);
 }

@@ -165,7 +165,7 @@ impl Client {
             it.is_half_deleted()
                 || it.is_lingering()
                 || it.owner().is_some_and(|it| {
-                    !node.broker.housekeeping().is_reachable(it.node) || node.is_closed_here(it)
+                    !node.broker.housekeeping().may_have_clients(it.node) || node.is_closed_here(it)
                 })
         };
         let found = node.known(name)?;

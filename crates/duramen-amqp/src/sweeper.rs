@@ -47,7 +47,7 @@ enum Reason {
 struct Sweeper<'a> {
     node: &'a Arc<Node>,
     started: Instant,
-    /// Since when each node is unreachable.
+    /// Since when each node is unreachable or without the metadata.
     missed: BTreeMap<NodeId, Instant>,
     /// When each queue with `x-expires` was last seen in use.
     used: BTreeMap<QueueId, Instant>,
@@ -105,7 +105,7 @@ impl Sweeper<'_> {
         // An owner can be on a node that was removed.
         let owners = queues.iter().filter_map(|queue| Some(queue.owner()?.node));
         let all = self.node.other_nodes()?.into_iter().chain(owners);
-        let missed = all.filter(|node| !self.node.broker.housekeeping().is_reachable(*node));
+        let missed = all.filter(|node| !self.node.broker.housekeeping().may_have_clients(*node));
         self.missed = missed
             .map(|node| (node, self.missed.get(&node).copied().unwrap_or_else(Instant::now)))
             .collect();
@@ -211,7 +211,7 @@ impl Node {
             return Ok(());
         }
         if let Some(owner) = queue.owner().filter(|it| is_due && self.is_gone(it.node)) {
-            tracing::info!(queue = queue.name(), node = %owner.node, "deleting an exclusive queue, because its node is unreachable");
+            tracing::info!(queue = queue.name(), node = %owner.node, "deleting an exclusive queue, because its node is unreachable or sick");
         }
         if is_due { Box::pin(self.delete_abandoned(&removal)).await } else { Ok(()) }
     }

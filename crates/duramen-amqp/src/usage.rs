@@ -121,7 +121,7 @@ impl Node {
 
     /// Whether the clients of a node count as gone.
     pub(crate) fn is_gone(&self, node: NodeId) -> bool {
-        lock(&self.usage.gone).contains(&node) && !self.broker.housekeeping().is_reachable(node)
+        lock(&self.usage.gone).contains(&node) && !self.broker.housekeeping().may_have_clients(node)
     }
 
     /// Whether a connection of this node has ended.
@@ -143,7 +143,7 @@ impl Node {
             for (census, consumers) in all.iter_mut().zip(answer) {
                 census.known += consumers.unwrap_or_default();
                 census.is_incomplete |= consumers.is_none() && !self.is_gone(node);
-                census.is_late |= consumers.is_none() && housekeeping.is_reachable(node);
+                census.is_late |= consumers.is_none() && housekeeping.may_have_clients(node);
             }
         }
         all.iter_mut()
@@ -159,7 +159,7 @@ impl Node {
         let labelled = |queue| {
             let found = recorded(&self.current(queue).ok()??).find(|it| it.0 == node);
             found.map_or(Some(Consumers::default()), |it| {
-                housekeeping.is_reachable(node).then_some(it.1)
+                housekeeping.may_have_clients(node).then_some(it.1)
             })
         };
         let labelled = (!self.has_level_nine()).then(|| queues.iter().map(labelled).collect());

@@ -9,6 +9,7 @@ use duramen_auth::Owner;
 use duramen_boxed::boxed;
 use duramen_metadata::{Command, State};
 use duramen_node::find_fresh;
+use duramen_raft::Sickness;
 use duramen_types::{FeatureLevel, NodeId, label};
 
 use self::amqp::AmqpListener;
@@ -98,11 +99,17 @@ impl Housekeeping {
         self.gate.local().map_or(FeatureLevel::BASE, |local| local.metadata().level())
     }
 
-    /// Whether a node is this one, or has a working connection to it.
+    /// Whether a node is this one, or has a working connection to it and receives the metadata. A node
+    /// without the metadata sends its clients away, and cannot clean up after them.
     #[must_use]
-    pub fn is_reachable(&self, node: NodeId) -> bool {
-        node == self.gate.options.id
-            || self.gate.local().is_ok_and(|local| local.host.is_node_up(node))
+    pub fn may_have_clients(&self, node: NodeId) -> bool {
+        if node == self.gate.options.id {
+            return true;
+        }
+        let Ok(local) = self.gate.local() else { return false };
+        let is_stalled = |node| local.host.sickness(node).is_some_and(Sickness::stops_metadata);
+        // If this node is no better off, the other one may keep its clients.
+        local.host.is_node_up(node) && (!is_stalled(node) || is_stalled(self.gate.options.id))
     }
 
     /// Whether this node has announced its stop. It still serves calls while it hands over its work.

@@ -107,7 +107,11 @@ impl Queues {
         local: &Arc<ServingNode>,
         call: MemoryCall,
     ) -> Result<Answer, BrokerError> {
-        local.metadata().wait_for(call.index).await?;
+        // A slow disk of this node must not hold up the publishers of all other nodes.
+        let is_append = matches!(call.action, MemoryAction::Append(..));
+        if !is_append || find(local, &call.name, call.id).is_err() {
+            local.metadata().wait_for(call.index).await?;
+        }
         let queue = find(local, &call.name, call.id)?;
         let start = || {
             let (requests, received) = mpsc::channel(limits::DISPATCHER_CALLS_MAX);
