@@ -47,7 +47,7 @@ struct GroupBook {
 #[derive(Debug, Default)]
 struct ReplicaBook {
     node: Option<NodeId>,
-    /// The number of its last opening, counted over all replicas.
+    /// The number of its last opening, counted over all replicas; 0 if its disk is lost.
     opened: u64,
     /// The index after the last acknowledged entry.
     end: LogIndex,
@@ -170,6 +170,14 @@ impl Witness {
         self.leader_synced.take()
     }
 
+    /// Removes the replicas of a node from [`Self::replicas`]. Their commitments still hold.
+    pub(super) fn lose_disk(&mut self, node: NodeId) {
+        let books = self.groups.values_mut().flat_map(|group| group.replicas.values_mut());
+        for book in books.filter(|book| book.node == Some(node)) {
+            book.opened = 0;
+        }
+    }
+
     /// Returns the replica that each node opened last, with the end of its durable log.
     pub(super) fn replicas(&self, group: &str) -> BTreeMap<NodeId, (ReplicaId, LogIndex)> {
         let replicas = self.groups.get(group).into_iter().flat_map(|group| &group.replicas);
@@ -266,6 +274,17 @@ mod tests {
             witness.hear(GROUP, ReplicaId::new(replica), event)?;
         }
         Ok(())
+    }
+
+    #[test]
+    fn replica_on_a_lost_disk_is_missing_until_its_successor_opens() {
+        let mut witness = Witness::default();
+        for replica in [1, 2].map(ReplicaId::new) {
+            witness.hear(GROUP, replica, opened(0, &[], 0)).unwrap();
+            assert_eq!(witness.replicas(GROUP)[&NodeId::new(1)].0, replica);
+            witness.lose_disk(NodeId::new(1));
+            assert!(witness.replicas(GROUP).is_empty());
+        }
     }
 
     #[test]

@@ -48,6 +48,7 @@ impl Injector {
         self.power_off(sim, &node, Some(CrashMode::KeepNone), back);
         let wiped = node.wipe();
         self.world.wiped.set(Some(node.id()));
+        self.world.witness.borrow_mut().lose_disk(node.id());
         self.world.note(format_args!("{} is wiped: {wiped:?}", node.name));
     }
 
