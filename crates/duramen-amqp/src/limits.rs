@@ -108,7 +108,7 @@ pub(crate) const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a node searches for temporary queues that are no longer used.
 pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a node must be unreachable until its clients count as gone.
+/// How long a node must be unreachable or without the metadata until its clients count as gone.
 pub(crate) const NODE_GONE_AFTER: Duration = Duration::from_secs(10);
 
 /// Locks that order the updates of consumer counts. Queues share them.

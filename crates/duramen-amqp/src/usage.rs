@@ -23,7 +23,7 @@ use crate::node::{Node, with_retries};
 pub(crate) struct Usage {
     consumers: Mutex<BTreeMap<QueueId, Consumers>>,
     connections: Mutex<BTreeMap<u64, Weak<Client>>>,
-    /// The nodes that have been unreachable for so long that their clients count as gone.
+    /// The nodes that have been unreachable or stalled for so long that their clients count as gone.
     pub(crate) gone: Mutex<BTreeSet<NodeId>>,
     /// The exclusive queues of these connections, until this node deletes them.
     pub(crate) exclusive: Mutex<BTreeMap<QueueId, Declared>>,
@@ -67,7 +67,7 @@ pub(crate) struct Census {
     pub(crate) known: Consumers,
     /// Whether a node that may have more has not answered.
     is_incomplete: bool,
-    /// Whether such a node is reachable, and may answer soon.
+    /// Whether such a node may still have clients, and may answer soon.
     is_late: bool,
 }
 

@@ -101,6 +101,7 @@ impl Housekeeping {
 
     /// Whether a node is this one, or has a working connection to it and receives the metadata. A node
     /// without the metadata sends its clients away, and cannot clean up after them.
+    /// It may keep them if this node's metadata has stalled too.
     #[must_use]
     pub fn may_have_clients(&self, node: NodeId) -> bool {
         if node == self.gate.options.id {
@@ -108,7 +109,6 @@ impl Housekeeping {
         }
         let Ok(local) = self.gate.local() else { return false };
         let is_stalled = |node| local.host.sickness(node).is_some_and(Sickness::stops_metadata);
-        // If this node is no better off, the other one may keep its clients.
         local.host.is_node_up(node) && (!is_stalled(node) || is_stalled(self.gate.options.id))
     }
 

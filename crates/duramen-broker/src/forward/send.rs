@@ -81,7 +81,7 @@ pub(crate) async fn route<F: Future<Output = Result<Answer, BrokerError>>>(
 }
 
 /// A refusal for lack of room claims that the call had no effect, which an earlier attempt may have
-/// had. The errors of queues and transactions stay, because their callers act on them.
+/// had. Other errors pass unchanged, because callers act on them.
 fn final_error(earlier: BrokerError, last: Failure) -> BrokerError {
     let lacks_room =
         matches!(last, Failure::Overloaded | Failure::DiskFull | Failure::TooManyProducers);

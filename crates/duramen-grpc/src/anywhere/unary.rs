@@ -27,7 +27,7 @@ pub(super) enum Kind {
     /// Can be repeated if its answer is lost.
     Reading,
     Changing,
-    /// Can be repeated, and has records.
+    /// Changes state, can be repeated, and has records.
     Large,
     Offsets,
     Groups,
