@@ -237,6 +237,29 @@ fn leased_message_outlasts_the_tier() {
 }
 
 #[test]
+fn leased_message_outlasts_a_tier_that_is_switched_off_during_a_trim() {
+    play(3, async |scene| {
+        let cluster = scene.client.admin().describe_cluster().await.unwrap();
+        let leader = cluster.controller.unwrap().get();
+        let slow = leader % 3 + 1;
+        scene.elect(leader).await;
+        scene.set("remote.log.delete.on.disable", "true").await.unwrap();
+        let queue = create(scene, "jobs", &[("lease", "15s")]).await;
+        scene.reach(|_| true).await;
+        // The leader postpones its own trim for a follower that needs the entries.
+        turmoil::hold(format!("node{leader}"), format!("node{slow}"));
+        scene.write(0..1).await;
+        receive(&queue, 0).await;
+        while status(scene, slow % 3 + 1).await.local_start_offset.get() == 0 {}
+        assert_eq!(status(scene, leader).await.local_start_offset.get(), 0);
+        scene.set("remote.storage.enable", "false").await.unwrap();
+        until(|| objects(&scene.store).is_empty()).await;
+        turmoil::release(format!("node{leader}"), format!("node{slow}"));
+        finish(&queue, 0..1).await;
+    });
+}
+
+#[test]
 fn queue_reads_more_cold_partitions_than_the_cache_has_room_for() {
     play_with(
         1,

@@ -225,6 +225,7 @@ impl Actor {
         let reading = move || view.checked(view.group.read_next_start_offset());
         let next_start = local.env.tasks.blocking("queue-start", reading).await;
         let next_start = next_start.map_err(unreadable)?.unwrap_or_default();
+        // A tier that is switched off keeps its objects until this trim has finished.
         let tier = self.view.group.progress().borrow().tier();
         self.view.next_starts.note_committed(next_start, tier);
         let cache = Arc::clone(&self.view.queues.shared.cache);

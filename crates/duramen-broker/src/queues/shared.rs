@@ -54,6 +54,9 @@ impl NodeQueues {
 pub(crate) struct ReplicaQueues {
     pub(super) actor: Mutex<Option<ActorHandle>>,
     next_starts: Mutex<(Term, NextStarts)>,
+    /// Keeps a trim and the clearing of the tier apart. Each leaves some messages without a copy,
+    /// because the other place still has their records.
+    pub(crate) deleting: tokio::sync::Mutex<()>,
 }
 
 impl ReplicaQueues {

@@ -241,6 +241,7 @@ async fn execute(
         }
         trim.apply_locally(target);
     }
+    let _alone = ReplicaQueues::of(&trim.handle).deleting.lock().await;
     let Some((QueueTrim { target, carry }, term)) = replicated_trim(local, trim) else {
         return Ok(());
     };

@@ -4,7 +4,9 @@
 //! to the disks first, so that they do not keep all later objects.
 
 use std::ops::Range;
+use std::sync::Arc;
 
+use bytes::Bytes;
 use duramen_metadata::Topic;
 use duramen_node::with_causes;
 use duramen_queue::Carry;
@@ -21,6 +23,7 @@ use crate::error::BrokerError;
 use crate::limits;
 use crate::queues::Queues;
 use crate::queues::carry::{CarryError, LedQueues, queues_of};
+use crate::queues::shared::ReplicaQueues;
 
 impl Job {
     pub(super) fn has_objects_to_drop(&self) -> bool {
@@ -76,6 +79,7 @@ impl Job {
         let ledgers = self.ledgers();
         if self.is_switched_off() {
             self.copy_messages(&queues, self.progress.local_start_offset).await?;
+            let _alone = ReplicaQueues::of(&self.handle).deleting.lock().await;
             return self
                 .commit_confirmed(&queues, ledgers, Change::Clear(self.list.generation))
                 .await;
@@ -147,6 +151,10 @@ impl Job {
             if !self.is_switched_off() && self.is_needed(dropped.clone()) {
                 return Ok(());
             }
+            // A trim in progress relies on the objects, so further messages may need a copy.
+            if self.is_switched_off() && self.next_local_start().await?.min(self.list.end) > start {
+                return Ok(());
+            }
             let announcement = queues.prepare_deletion(carry_of(dropped)).await.map_err(failed)?;
             if !trim.is_allowed(&self.local.metadata().state()) {
                 return Ok(());
@@ -155,6 +163,17 @@ impl Job {
             announcement.commit(group, self.config, trim.commit(group, self.term)).await?;
         }
         Ok(())
+    }
+
+    /// Returns the start of the disk after all trims that were proposed so far.
+    async fn next_local_start(&self) -> Result<Offset, BrokerError> {
+        let group = Arc::clone(&self.handle.group);
+        // This empty entry is applied after them.
+        group.commit_ledger(Bytes::new(), self.term).await?;
+        let reading = move || group.read_next_start_offset();
+        let next = self.local.env.tasks.blocking("tier-start", reading).await;
+        let next = next.map_err(|error| BrokerError::Tier { reason: with_causes(&error) })?;
+        Ok(next.unwrap_or_default().max(self.handle.group.local_start_offset()))
     }
 
     fn is_needed(&self, offsets: Range<Offset>) -> bool {
