@@ -6,11 +6,10 @@ use bytes::Bytes;
 use clap::Args;
 use duramen_client::Credentials;
 use duramen_env::Env;
+use duramen_net::http_client::{HttpConnection, HttpError};
 use duramen_report::escape;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use http::{Method, Request, StatusCode};
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper_util::rt::TokioIo;
 use tokio::time::timeout;
 
 use crate::connect::ClientArgs;
@@ -110,20 +109,19 @@ impl HttpClient {
         method: Method,
         path: &str,
         body: Bytes,
-    ) -> Result<(StatusCode, Bytes), Box<dyn std::error::Error + Send + Sync>> {
+    ) -> Result<(StatusCode, Bytes), HttpError> {
         let mut request = Request::builder()
             .method(method)
             .uri(format!("{}{path}", self.root))
             .header(HOST, &self.address)
             .header(CONTENT_TYPE, "application/json")
-            .body(Full::new(body))?;
+            .body(body)?;
         request
             .headers_mut()
             .extend(self.credentials.iter().map(|it| (AUTHORIZATION, it.header())));
-        let connection = TokioIo::new(self.env.net.connect(&self.address).await?);
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(connection).await?;
-        let _connection = self.env.tasks.request("http-client", connection);
-        let (head, body) = sender.send_request(request).await?.into_parts();
-        Ok((head.status, Limited::new(body, HTTP_ANSWER_BYTES).collect().await?.to_bytes()))
+        let connection = self.env.net.connect(&self.address).await?;
+        let mut connection = HttpConnection::open(&self.env.tasks, connection).await?;
+        let response = connection.send(request).await?;
+        Ok((response.status, response.read(HTTP_ANSWER_BYTES).await?))
     }
 }

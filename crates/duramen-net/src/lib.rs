@@ -14,6 +14,8 @@ pub mod grpc;
 #[cfg(feature = "server")]
 pub mod http1;
 #[cfg(feature = "server")]
+pub mod http_client;
+#[cfg(feature = "server")]
 mod incoming;
 pub mod limits;
 #[cfg(feature = "server")]

@@ -160,3 +160,6 @@ pub const HTTP1_MEMORY_PER_BYTE: usize = 4;
 
 /// Size of a `Host` header that responses repeat: the longest name in DNS, and a port.
 pub const HOST_BYTES_MAX: usize = 260;
+
+/// The head of a response from another server of HTTP/1.
+pub const RESPONSE_HEAD_BYTES_MAX: usize = 64 << 10;

@@ -128,7 +128,7 @@ pub(crate) const PUSH_IDLE_TIME: Duration = Duration::from_millis(500);
 /// Memory for the messages that a node pushes. It is separate, so that no endpoint holds up clients.
 pub(crate) const PUSH_MEMORY_BYTES: usize = 64 << 20;
 
-/// Size of an endpoint's response headers, and of the body that is read to keep the connection.
+/// Size of an endpoint's response body that is read to keep the connection.
 pub(crate) const PUSH_RESPONSE_BYTES: usize = 64 << 10;
 
 /// How long that body is awaited.

@@ -5,12 +5,10 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use duramen_env::panics::lock;
-use duramen_env::{Env, Net as _, TaskHandle};
+use duramen_env::{Env, Net as _};
+use duramen_net::http_client::HttpConnection;
 use duramen_net::tls::{ClientTls, TlsNet};
 use http::{Request, StatusCode};
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::client::conn::http1::{Builder, SendRequest};
-use hyper_util::rt::TokioIo;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout};
 
@@ -29,8 +27,7 @@ pub(super) struct Client {
 struct Link {
     address: String,
     has_tls: bool,
-    sender: SendRequest<Full<Bytes>>,
-    _driver: TaskHandle<hyper::Result<()>>,
+    connection: HttpConnection,
 }
 
 impl Client {
@@ -53,8 +50,9 @@ impl Client {
             Some(link) => link,
             None => self.connect(endpoint).await?,
         };
-        let (head, body) = link.sender.send_request(request.map(Full::new)).await?.into_parts();
-        let reading = Limited::new(body, limits::PUSH_RESPONSE_BYTES).collect();
+        let response = link.connection.send(request).await?;
+        let status = response.status;
+        let reading = response.read(limits::PUSH_RESPONSE_BYTES);
         if matches!(timeout(limits::PUSH_BODY_TIME, reading).await, Ok(Ok(_))) {
             let mut idle = lock(&self.idle);
             idle.push_back((link, Instant::now()));
@@ -62,14 +60,16 @@ impl Client {
                 idle.pop_front();
             }
         }
-        Ok(head.status)
+        Ok(status)
     }
 
     fn reuse(&self, endpoint: &Endpoint) -> Option<Link> {
         self.close_idle();
         let mut idle = lock(&self.idle);
         let place = idle.iter().rposition(|(it, _)| {
-            it.address == endpoint.address && it.has_tls == endpoint.has_tls && it.sender.is_ready()
+            it.address == endpoint.address
+                && it.has_tls == endpoint.has_tls
+                && it.connection.is_ready()
         })?;
         idle.remove(place).map(|(link, _)| link)
     }
@@ -86,15 +86,7 @@ impl Client {
         } else {
             self.env.net.connect(address).await?
         };
-        let (sender, driver) = Builder::new()
-            .max_buf_size(limits::PUSH_RESPONSE_BYTES)
-            .handshake(TokioIo::new(connection))
-            .await?;
-        Ok(Link {
-            address: address.clone(),
-            has_tls: *has_tls,
-            sender,
-            _driver: self.env.tasks.request("pubsub-push-connection", driver),
-        })
+        let connection = HttpConnection::open(&self.env.tasks, connection).await?;
+        Ok(Link { address: address.clone(), has_tls: *has_tls, connection })
     }
 }

@@ -8,11 +8,10 @@ use bytes::Bytes;
 use duramen_auth::jwt::{Expected, Verifier};
 use duramen_command::error::{CliError, full_text};
 use duramen_env::{Connection, Env, Net as _};
+use duramen_net::http_client::HttpConnection;
 use duramen_net::tls::{ClientTls, TlsNet};
 use http::header::{ACCEPT, HOST, USER_AGENT};
 use http::{Request, StatusCode, Uri};
-use http_body_util::{BodyExt as _, Empty, Limited};
-use hyper_util::rt::TokioIo;
 use tokio::io::AsyncReadExt as _;
 use tokio::time::Instant;
 
@@ -118,15 +117,13 @@ async fn get(env: &Env, connection: Connection, url: &Uri) -> Result<Bytes, Fail
         .header(HOST, url.authority().map_or("", |host| host.as_str()))
         .header(ACCEPT, "application/json")
         .header(USER_AGENT, "duramen")
-        .body(Empty::<Bytes>::new())?;
-    let (mut sender, driver) =
-        hyper::client::conn::http1::handshake(TokioIo::new(connection)).await?;
-    let _driver = env.tasks.request("jwks-connection", driver);
-    let response = sender.send_request(request).await?;
-    if response.status() != StatusCode::OK {
-        return Err(format!("the server answered {}", response.status()).into());
+        .body(Bytes::new())?;
+    let mut connection = HttpConnection::open(&env.tasks, connection).await?;
+    let response = connection.send(request).await?;
+    if response.status != StatusCode::OK {
+        return Err(format!("the server answered {}", response.status).into());
     }
-    Ok(Limited::new(response.into_body(), limits::JWKS_BYTES_MAX).collect().await?.to_bytes())
+    response.read(limits::JWKS_BYTES_MAX).await
 }
 
 #[cfg(test)]
