@@ -5,6 +5,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use duramen_auth::Digest;
 use duramen_broker::Receipt;
+use duramen_net::xml::{escape, is_xml};
 use duramen_types::Timestamp;
 use http::{HeaderName, HeaderValue, Response, StatusCode};
 use jiff::fmt::rfc2822::{DateTimeParser, DateTimePrinter};
@@ -17,11 +18,6 @@ use crate::limits;
 
 /// The expiry of a message without a time to live.
 const NEVER: &str = "Fri, 31 Dec 9999 23:59:59 GMT";
-
-/// Whether XML 1.0 can contain a character.
-pub(crate) const fn is_xml(character: char) -> bool {
-    matches!(character, '\t' | '\n' | '\r' | ' '..='\u{fffd}' | '\u{10000}'..)
-}
 
 /// Writes a document.
 pub(crate) struct Xml(String);
@@ -44,7 +40,7 @@ impl Xml {
         self.0.extend(["<", name]);
         if let Some((name, value)) = attribute {
             self.0.extend([" ", name, "=\""]);
-            self.escape(value);
+            self.0.push_str(&escape(value));
             self.0.push('"');
         }
         self.0.push('>');
@@ -53,22 +49,7 @@ impl Xml {
     }
 
     pub(crate) fn text(&mut self, name: &str, text: &str) {
-        self.element(name, |xml| xml.escape(text));
-    }
-
-    fn escape(&mut self, text: &str) {
-        for character in text.chars() {
-            match character {
-                '&' => self.0.push_str("&amp;"),
-                '<' => self.0.push_str("&lt;"),
-                '>' => self.0.push_str("&gt;"),
-                '"' => self.0.push_str("&quot;"),
-                // A parser would turn the character itself into a line feed.
-                '\r' => self.0.push_str("&#13;"),
-                _ if is_xml(character) => self.0.push(character),
-                _ => self.0.push(char::REPLACEMENT_CHARACTER),
-            }
-        }
+        self.element(name, |xml| xml.0.push_str(&escape(text)));
     }
 
     pub(crate) fn into_text(self) -> String {

@@ -2,7 +2,7 @@
 
 use duramen_env::fuzz::{Decoder, MemoryLimit, Verdict};
 
-use crate::document::Element;
+use crate::document;
 use crate::format::{message_text, parse_pop_receipt};
 use crate::signature::Signature;
 use crate::target::{Query, Resource};
@@ -21,7 +21,7 @@ pub const DECODERS: &[Decoder] = &[
     },
     Decoder {
         name: "azure-document",
-        run: |bytes| Element::of_body(bytes, "A").map_or(Verdict::Refused, |_| Verdict::Accepted),
+        run: |bytes| document::of_body(bytes, "A").map_or(Verdict::Refused, |_| Verdict::Accepted),
         seeds: || vec![b"<A><B><C>a&lt;&#13;</C><D/></B></A>".to_vec()],
         seal: None,
         memory: MemoryLimit::MESSAGES,

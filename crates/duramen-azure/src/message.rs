@@ -6,11 +6,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use duramen_broker::{PlainRecord, Receipt};
+use duramen_net::xml::is_xml;
 use duramen_queue::headers;
 use duramen_types::Timestamp;
 use http::{Response, StatusCode};
 
-use crate::format::{Xml, date, is_xml, pop_receipt};
+use crate::format::{Xml, date, pop_receipt};
 
 /// In a record that replaces a message: when the message was put, in milliseconds since 1970.
 pub(crate) const INSERTED: &str = "azure-inserted";

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use duramen_broker::QueueEdit;
+use duramen_net::xml::Element;
 use http::StatusCode;
 
 use crate::call::Call;
-use crate::document::Element;
+use crate::document;
 use crate::error::{Code, Failure, Reply};
 use crate::format::{empty, parse_time};
 use crate::limits::{POLICIES_MAX, POLICY_ID_CHARACTERS_MAX};
@@ -20,7 +21,7 @@ impl Call<'_> {
         Ok(queue
             .settings
             .get(LABEL)
-            .and_then(|it| Element::parse(it, ROOT))
+            .and_then(|it| document::parse(it, ROOT))
             .unwrap_or_else(|| Element::named(ROOT)))
     }
 
@@ -28,14 +29,14 @@ impl Call<'_> {
         let mut all = if self.body.is_empty() {
             Element::named(ROOT)
         } else {
-            Element::of_body(self.body, ROOT)?
+            document::of_body(self.body, ROOT)?
         };
         if all.children.len() > POLICIES_MAX {
             return Err(Code::InvalidXmlDocument
                 .because(format!("a queue has at most {POLICIES_MAX} policies")));
         }
         if !all.children.iter().all(is_valid)
-            || all.children.iter().map(|it| it.text(&["Id"])).collect::<BTreeSet<_>>().len()
+            || all.children.iter().map(|it| it.trimmed_at(&["Id"])).collect::<BTreeSet<_>>().len()
                 < all.children.len()
         {
             let rule = "each policy needs a unique Id of up to 64 characters, times in ISO 8601, \
@@ -46,7 +47,7 @@ impl Call<'_> {
         for policy in &mut all.children {
             policy.children.retain(|it| it.name == "Id" || !it.children.is_empty());
         }
-        let set = [(LABEL.to_owned(), all.to_xml().into_text())].into();
+        let set = [(LABEL.to_owned(), document::to_xml(&all).into_text())].into();
         self.broker
             .queues()
             .alter_queue(
@@ -61,9 +62,11 @@ impl Call<'_> {
 }
 
 fn is_valid(policy: &Element) -> bool {
-    let field = |name| policy.text(&["AccessPolicy", name]);
+    let field = |name| policy.trimmed_at(&["AccessPolicy", name]);
     policy.name == "SignedIdentifier"
-        && policy.text(&["Id"]).is_some_and(|id| id.chars().count() <= POLICY_ID_CHARACTERS_MAX)
+        && policy
+            .trimmed_at(&["Id"])
+            .is_some_and(|id| id.chars().count() <= POLICY_ID_CHARACTERS_MAX)
         && ["Start", "Expiry"].into_iter().filter_map(field).all(|it| parse_time(it).is_some())
         && field("Permission").unwrap_or_default().chars().all(|it| "raup".contains(it))
 }

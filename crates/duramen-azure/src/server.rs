@@ -11,6 +11,7 @@ use http::header::ACCEPT_LANGUAGE;
 use http::{Response, StatusCode};
 
 use crate::call::Call;
+use crate::document;
 use crate::error::{Code, Failure, Reply};
 use crate::format::set_header;
 use crate::limits;
@@ -127,7 +128,7 @@ async fn execute(call: &Call<'_>, operation: Operation, resource: &Resource) -> 
     match operation {
         Operation::ListQueues => call.list_queues(),
         Operation::GetService => {
-            Ok(call.service_properties().await?.to_xml().response(StatusCode::OK))
+            Ok(document::to_xml(&call.service_properties().await?).response(StatusCode::OK))
         }
         Operation::SetService => call.set_service_properties().await,
         Operation::GetStatistics => call.statistics().await,
@@ -135,7 +136,9 @@ async fn execute(call: &Call<'_>, operation: Operation, resource: &Resource) -> 
         Operation::DeleteQueue => call.delete_queue(name).await,
         Operation::GetMetadata => call.properties(name).await,
         Operation::SetMetadata => call.set_metadata(name).await,
-        Operation::GetPolicies => Ok(call.policies(name).await?.to_xml().response(StatusCode::OK)),
+        Operation::GetPolicies => {
+            Ok(document::to_xml(&call.policies(name).await?).response(StatusCode::OK))
+        }
         Operation::SetPolicies => call.set_policies(name).await,
         Operation::Put => call.put(name).await,
         Operation::Peek => call.peek(name).await,

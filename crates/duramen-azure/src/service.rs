@@ -1,10 +1,11 @@
 //! The service's properties, which are stored but have no effect, and its statistics.
 
+use duramen_net::xml::Element;
 use duramen_types::label::AZURE_PROPERTIES;
 use http::StatusCode;
 
 use crate::call::Call;
-use crate::document::Element;
+use crate::document;
 use crate::error::{Code, Failure, Reply};
 use crate::format::{Xml, date, empty};
 use crate::limits::CORS_RULES_MAX;
@@ -23,13 +24,13 @@ fn defaults() -> Element {
         section("HourMetrics", &["Enabled"]),
         section("MinuteMetrics", &["Enabled"]),
     ];
-    Element::parse(&format!("<{ROOT}>{}<Cors/></{ROOT}>", sections.concat()), ROOT)
+    document::parse(&format!("<{ROOT}>{}<Cors/></{ROOT}>", sections.concat()), ROOT)
         .expect("the defaults are valid")
 }
 
 /// Every client reads the stored values, and would fail on one of another type.
 fn check(element: &Element) -> Result<(), Failure> {
-    let text = element.text(&[]).unwrap_or_default();
+    let text = element.trimmed_at(&[]).unwrap_or_default();
     let rule = match element.name.as_str() {
         "Cors" if element.children.len() > CORS_RULES_MAX => "has at most 5 rules",
         "Days" if !matches!(text.parse(), Ok(1..=365_u16)) => "must be 1 to 365",
@@ -49,14 +50,14 @@ impl Call<'_> {
         let housekeeping = self.broker.housekeeping();
         housekeeping.refresh_metadata().await?;
         Ok(housekeeping
-            .with_metadata(|state| Element::parse(state.label(AZURE_PROPERTIES)?, ROOT))?
+            .with_metadata(|state| document::parse(state.label(AZURE_PROPERTIES)?, ROOT))?
             .unwrap_or_else(defaults))
     }
 
     /// The sections that the request omits stay as they are.
     pub(crate) async fn set_service_properties(&self) -> Reply {
         let mut all = self.service_properties().await?;
-        for new in Element::of_body(self.body, ROOT)?.children {
+        for new in document::of_body(self.body, ROOT)?.children {
             check(&new)?;
             let unknown =
                 Code::InvalidXmlDocument.because(format!("the queue service has no {}", new.name));
@@ -65,7 +66,7 @@ impl Call<'_> {
         }
         self.broker
             .housekeeping()
-            .set_label(self.session, AZURE_PROPERTIES, all.to_xml().into_text())
+            .set_label(self.session, AZURE_PROPERTIES, document::to_xml(&all).into_text())
             .await?;
         Ok(empty(StatusCode::ACCEPTED))
     }

@@ -138,12 +138,12 @@ impl<'a> SharedAccess<'a> {
             return Ok(terms);
         }
         let all = call.policies(queue).await?;
-        let policy = all.children.iter().find(|it| it.text(&["Id"]) == Some(id));
+        let policy = all.children.iter().find(|it| it.trimmed_at(&["Id"]) == Some(id));
         let policy = policy.ok_or_else(|| {
             Code::AuthenticationFailed.because(format!("the queue has no access policy {id:?}"))
         })?;
         for (term, name) in terms.iter_mut().zip(["Start", "Expiry", "Permission"]) {
-            let Some(stored) = policy.text(&["AccessPolicy", name]) else { continue };
+            let Some(stored) = policy.trimmed_at(&["AccessPolicy", name]) else { continue };
             if !term.is_empty() {
                 return Err(Code::InvalidQueryParameterValue
                     .because(format!("both the signature and its policy have {name}")));

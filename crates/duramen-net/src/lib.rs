@@ -3,6 +3,8 @@
 //! [`Channel`] is the client side: a connection that reconnects automatically, for use with any
 //! generated client. [`serve`] is the server side. Both allow large frames, because with HTTP/2's
 //! default of 16 KiB the framing costs more than copying the payload.
+//!
+//! Servers also get a server and a client of HTTP/1, and a reader of XML.
 
 #[cfg(feature = "server")]
 mod acceptor;
@@ -35,6 +37,8 @@ mod side;
 #[cfg(feature = "tls")]
 pub mod tls;
 mod tls_error;
+#[cfg(feature = "server")]
+pub mod xml;
 
 #[cfg(feature = "server")]
 pub use acceptor::{Acceptor, Alpn, Handshake, counted_address};
