@@ -16,7 +16,7 @@ use amq_protocol::types::{AMQPValue, ShortString};
 use bytes::Bytes;
 use duramen_broker::PlainRecord;
 use duramen_queue::headers::{
-    CORRELATION_ID, DELAY, DELIVER_AT, IMMEDIATE, MESSAGE_ID, POSTPONE, PRIORITY, TTL,
+    CORRELATION_ID, IMMEDIATE, MESSAGE_ID, POSTPONE, PRIORITY, TTL, controls_delivery,
 };
 
 use crate::error::{Code, Failure};
@@ -29,19 +29,6 @@ const PREFIX: &str = "amqp-";
 const EXCHANGE: &str = "amqp-exchange";
 const ROUTING_KEY: &str = "amqp-routing-key";
 const PROPERTIES: &str = "amqp-properties";
-
-/// Record headers with a meaning. An AMQP header of such a name must not get that meaning.
-const RESERVED: [&str; 9] = [
-    MESSAGE_ID,
-    CORRELATION_ID,
-    CONTENT_TYPE,
-    TTL,
-    DELAY,
-    DELIVER_AT,
-    PRIORITY,
-    POSTPONE,
-    IMMEDIATE,
-];
 
 pub(crate) type Headers = BTreeMap<ShortString, AMQPValue>;
 
@@ -239,7 +226,10 @@ pub(crate) fn stored_properties(record: &PlainRecord) -> Option<BasicProperties>
 }
 
 fn is_plain(name: &str) -> bool {
-    !RESERVED.contains(&name) && !name.starts_with(PREFIX) && !name.contains('\0')
+    !controls_delivery(name)
+        && !matches!(name, CORRELATION_ID | CONTENT_TYPE)
+        && !name.starts_with(PREFIX)
+        && !name.contains('\0')
 }
 
 fn header_value(value: Option<&[u8]>) -> AMQPValue {
@@ -260,6 +250,7 @@ fn without_record_headers(all: &BasicProperties) -> BasicProperties {
 
 #[cfg(test)]
 mod tests {
+    use duramen_queue::headers::{DELAY, TIMING};
     use proptest::prelude::*;
 
     use super::*;
@@ -326,7 +317,8 @@ mod tests {
     }
 
     fn headers() -> impl Strategy<Value = Headers> {
-        let special = prop::sample::select([&RESERVED[..], &[KEY, PROPERTIES, EXCHANGE]].concat());
+        let own = [MESSAGE_ID, CORRELATION_ID, CONTENT_TYPE, PRIORITY, KEY, PROPERTIES, EXCHANGE];
+        let special = prop::sample::select([&TIMING[..], &own].concat());
         let name = prop_oneof![special.prop_map(str::to_owned), "[a-c]{0,2}"];
         let value = prop_oneof![
             Just(AMQPValue::Void),

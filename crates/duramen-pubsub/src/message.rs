@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use duramen_broker::{PlainRecord, Source};
 use duramen_metadata::State;
-use duramen_queue::headers::{DELAY, DELIVER_AT, MESSAGE_ID, TTL};
+use duramen_queue::headers::{MESSAGE_ID, controls_delivery};
 use duramen_types::label::{POSITION_IDS_PENDING, POSITION_IDS_UNTIL};
 use duramen_types::{FeatureLevel, Timestamp};
 
@@ -25,8 +25,7 @@ const KEY_ENCODING: &str = "pubsub-key-encoding";
 
 /// Returns the header that stores an attribute. An attribute never delays or expires its message.
 pub(crate) fn header_name(attribute: String) -> String {
-    let is_reserved = [DELAY, DELIVER_AT, TTL, MESSAGE_ID].contains(&attribute.as_str());
-    if is_reserved || attribute.starts_with(ESCAPED) {
+    if controls_delivery(&attribute) || attribute.starts_with(ESCAPED) {
         format!("{ESCAPED}{attribute}")
     } else {
         attribute
@@ -169,14 +168,14 @@ mod tests {
         #[test]
         fn message_is_received_as_published_and_has_no_timing_headers(
             attributes in prop::collection::btree_map(
-                "(pubsub-attribute-|pubsub-base64-){0,2}(ttl|delay|deliver-at|message-id|.)", ".{0,3}", 1..8),
+                "(pubsub-attribute-|pubsub-base64-){0,2}(ttl|delay|deliver-at|duramen-postpone|message-id|.)", ".{0,3}", 1..8),
             ordering_key in ".{0,3}",
         ) {
             let now = Timestamp::from_millis(1_234);
             let (message_id, publish_time) = ("id".to_owned(), Some(time::to_wire(now)));
             let sent = v1::PubsubMessage { data: "x".into(), attributes, message_id, publish_time, ordering_key };
             let record = to_record(sent.clone(), "id", now).unwrap();
-            prop_assert!([TTL, DELAY, DELIVER_AT].iter().all(|name| record.header(name).is_none()));
+            prop_assert!(duramen_queue::headers::TIMING.iter().all(|name| record.header(name).is_none()));
             prop_assert_eq!(from_record(record, &source(), None), sent);
         }
     }

@@ -28,6 +28,23 @@ pub const DEAD_CAUSE: &str = "dead-cause";
 /// In the copy of a dead letter: the last error that a worker reported.
 pub const DEAD_ERROR: &str = "dead-error";
 
+/// The headers that say when a message may be delivered.
+pub const TIMING: [&str; 5] = [DELAY, DELIVER_AT, POSTPONE, TTL, IMMEDIATE];
+
+/// Whether a header decides if or when its message is delivered. A listener must escape an
+/// application's attribute with such a name.
+#[must_use]
+pub fn controls_delivery(name: &str) -> bool {
+    TIMING.contains(&name) || matches!(name, PRIORITY | MESSAGE_ID)
+}
+
+/// Whether a header controls the delivery, or describes a dead letter. A listener that shows the origin
+/// of dead letters in its own way must escape all of these.
+#[must_use]
+pub fn is_reserved(name: &str) -> bool {
+    controls_delivery(name) || matches!(name, DEAD_SOURCE | DEAD_CAUSE | DEAD_ERROR)
+}
+
 /// Returns the value of `reply-to` for a call that waits at a node. No topic has such a name.
 #[must_use]
 pub fn reply_address(node: NodeId, request: u64) -> String {

@@ -27,19 +27,8 @@ pub(crate) const SENDER: &str = "sqs-sender";
 /// The attribute that marks a body that is not UTF-8, and is therefore shown in base64.
 pub(crate) const BODY_ENCODING: &str = "sqs-body-encoding";
 
-/// The headers with which queues control a delivery, or describe a dead letter.
-pub(crate) const QUEUE_HEADERS: [&str; 7] = [
-    headers::MESSAGE_ID,
-    headers::DELAY,
-    headers::DELIVER_AT,
-    headers::TTL,
-    headers::DEAD_SOURCE,
-    headers::DEAD_CAUSE,
-    headers::DEAD_ERROR,
-];
-
 fn is_reserved(header: &str) -> bool {
-    header.starts_with(PREFIX) || QUEUE_HEADERS.contains(&header)
+    header.starts_with(PREFIX) || headers::is_reserved(header)
 }
 
 /// A message attribute. Its value is UTF-8 unless its type is binary.
@@ -275,7 +264,7 @@ mod tests {
             let sent: Value = sent.iter().map(|(name, it)| (name, value(&it.0, &it.1))).collect();
             let mut record = PlainRecord::default();
             parse(sent.clone()).unwrap().add_to(&mut record);
-            prop_assert!(QUEUE_HEADERS.iter().all(|name| record.header(name).is_none()));
+            prop_assert!(record.headers.iter().all(|(name, _)| !headers::is_reserved(name)));
             prop_assert_eq!(Attributes::of(&record).to_json(), sent);
         }
     }

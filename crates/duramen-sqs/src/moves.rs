@@ -24,7 +24,7 @@ use crate::call::Call;
 use crate::error::{Code, Failure, invalid};
 use crate::format::{self, Parameters, required, within};
 use crate::limits;
-use crate::message::{QUEUE_HEADERS, dead_source};
+use crate::message::dead_source;
 
 /// The label with the latest task.
 const TASK: &str = "move";
@@ -306,7 +306,7 @@ impl Mover {
 /// Returns a record as a new message. With its old id, a FIFO queue would skip it as a duplicate.
 fn renewed(record: &PlainRecord, id: String) -> PlainRecord {
     let mut record = PlainRecord { timestamp: Timestamp::EPOCH, ..record.clone() };
-    record.headers.retain(|(name, _)| !QUEUE_HEADERS.contains(&name.as_str()));
+    record.headers.retain(|(name, _)| name == headers::PRIORITY || !headers::is_reserved(name));
     record.set_header(headers::MESSAGE_ID, id);
     record
 }

@@ -74,14 +74,8 @@ impl Queue {
             {
                 let (source, partition) = round.partition.name();
                 let source = format!("{} {source}/{partition}/{offset}", self.policy.queue);
-                let timing = [
-                    headers::DELAY,
-                    headers::DELIVER_AT,
-                    headers::TTL,
-                    headers::POSTPONE,
-                    headers::IMMEDIATE,
-                ];
-                copy.record.headers.retain(|(name, _)| !timing.contains(&name.as_str()));
+
+                copy.record.headers.retain(|(name, _)| !headers::TIMING.contains(&name.as_str()));
                 copy.record.set_header(headers::DEAD_SOURCE, source);
                 copy.record.set_header(headers::DEAD_CAUSE, cause.name());
                 copy.record.set_header(headers::DEAD_ERROR, self.error_text(round, offset)?);

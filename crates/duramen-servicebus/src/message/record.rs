@@ -20,23 +20,6 @@ const REST: &str = "servicebus-rest";
 /// Before the name of a property whose value is encoded.
 const TYPED: &str = "servicebus-property.";
 
-/// The headers that are no properties.
-const RESERVED: [&str; 13] = [
-    MESSAGE_ID,
-    CORRELATION_ID,
-    CONTENT_TYPE,
-    TTL,
-    DELIVER_AT,
-    POSTPONE,
-    headers::DELAY,
-    headers::IMMEDIATE,
-    headers::PRIORITY,
-    headers::DEAD_SOURCE,
-    headers::DEAD_CAUSE,
-    headers::DEAD_ERROR,
-    "amqp-properties",
-];
-
 /// The annotations of an earlier delivery, which a client may send again.
 const OF_A_DELIVERY: [&str; 7] = [
     "x-opt-sequence-number",
@@ -49,7 +32,9 @@ const OF_A_DELIVERY: [&str; 7] = [
 ];
 
 fn is_plain(name: &str) -> bool {
-    !RESERVED.contains(&name) && !name.starts_with(PREFIX)
+    !headers::is_reserved(name)
+        && !matches!(name, CORRELATION_ID | CONTENT_TYPE | "amqp-properties")
+        && !name.starts_with(PREFIX)
 }
 
 fn header_of(name: &str, value: &Value) -> (String, Option<Bytes>) {
