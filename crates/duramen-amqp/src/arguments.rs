@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use amq_protocol::protocol::exchange;
 use amq_protocol::types::{AMQPValue, FieldTable};
+use duramen_broker::labels::amqp::{DELIVERY_LIMIT_END, MILLIS_END, REJECT_TO_EXCHANGE};
 use duramen_metadata::Settings;
 use duramen_topology::{Declaration, ExchangeType, names};
 
@@ -30,17 +31,8 @@ pub(crate) const STORAGE_HINTS: [&str; 9] = [
     "x-dead-letter-strategy",
 ];
 
-/// The `x-overflow` with which rejected messages go to the dead-letter exchange.
-pub(crate) const REJECT_TO_EXCHANGE: &str = "reject-publish-dlx";
-
 /// The type of an exchange that delays messages.
 pub(crate) const DELAYING: &str = "x-delayed-message";
-
-/// The longest time in milliseconds: ten years, as in RabbitMQ.
-const MILLIS_END: i64 = 315_360_000_000;
-
-/// A message must exceed its limit before it reaches the largest `max.deliveries`.
-const DELIVERY_LIMIT_END: i64 = 998;
 
 /// Returns the labels for the arguments of a queue.
 pub(crate) fn of_queue(arguments: &FieldTable) -> Result<Settings, Failure> {

@@ -5,17 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use amq_protocol::types::AMQPValue;
+use duramen_broker::labels::amqp::REJECT_TO_EXCHANGE;
 use duramen_broker::{OnBlocked, Operation, PlainRecord, Resource, Session};
 use duramen_queue::headers::{IMMEDIATE, POSTPONE, PRIORITY, TTL};
 use duramen_queue::keys;
 use duramen_types::QueueId;
 use futures::StreamExt as _;
 
-use crate::arguments::REJECT_TO_EXCHANGE;
 use crate::dead_letters::{Cause, DeadLetter};
 use crate::error::{Code, Failure, ignore_missing};
 use crate::format::as_integer;
-use crate::labels::{Declared, MESSAGE_TTL, OVERFLOW, topic_name};
+use crate::labels::{Declared, OVERFLOW, topic_name};
 use crate::limits;
 use crate::message::Message;
 use crate::node::{Node, with_retries};
@@ -217,7 +217,7 @@ impl Target {
         if item.priority > 0 && queue.has(keys::MAX_PRIORITY.name()) {
             record.set_header(PRIORITY, item.priority.to_string());
         }
-        let is_zero = || [item.ttl_ms, queue.number(MESSAGE_TTL)].contains(&Some(0));
+        let is_zero = || [item.ttl_ms, queue.unenforced_ttl_ms()].contains(&Some(0));
         match queue.ttl_ms(item.ttl_ms) {
             // The queue would drop an expired message that the listener must dead-letter.
             Some(_) if queue.is_polled() => {}

@@ -22,7 +22,7 @@ use crate::deliveries::{ConsumerId, Deliveries, Lease};
 use crate::error::{Code, Failure};
 use crate::feed::Feed;
 use crate::format::{Content, short};
-use crate::labels::{CONSUMER_TIMEOUT, DELIVERY_LIMIT, Declared, SINGLE_CONSUMER};
+use crate::labels::{DELIVERY_LIMIT, Declared};
 use crate::lingering::Taking;
 use crate::message::Message;
 use crate::node::{Node, with_retries};
@@ -174,7 +174,7 @@ impl Channel {
         self.client.session().reads().wait().await;
         let request = ready_messages(session, self.client.owner.connection, 1, None);
         let found = self.deliver_one(&queue, &request, no_ack).await;
-        if queue.has(SINGLE_CONSUMER) {
+        if queue.has_one_worker() {
             node.broker.queues().leave(session, queue.name(), &request.take.worker).await;
         }
         found
@@ -283,12 +283,12 @@ impl Node {
         account: &Account,
     ) -> Result<Option<Taken>, Failure> {
         // Another client may have declared an exclusive queue with the same name.
-        self.current(queue)?.ok_or_else(|| Failure::no_queue(queue.name()))?;
+        let current = self.current(queue)?.ok_or_else(|| Failure::no_queue(queue.name()))?;
         let receiving = self.broker.queues().receive(session, queue.name(), request, account);
         let Some(received) = receiving.await? else { return Ok(None) };
         let (mut messages, mut dead) = (Vec::new(), Vec::new());
-        let deadline = queue
-            .number(CONSUMER_TIMEOUT)
+        let deadline = current
+            .consumer_timeout_ms()
             .and_then(|it| Instant::now().checked_add(Duration::from_millis(it)));
         for delivery in &received.taken.deliveries {
             let Received { source, .. } = &received;

@@ -1,12 +1,12 @@
 //! Creates the Duramen queue for a declaration, and translates its arguments into settings.
 
+use duramen_broker::labels::amqp::settings_of_arguments;
 use duramen_broker::{BrokerError, Operation, OwnedQueue, QueueEdit, Resource, Session};
 use duramen_metadata::{Refusal, Settings};
-use duramen_queue::keys::{self, Bury, DeadLetters, One, Overflow, Span};
+use duramen_queue::keys::{self, Bury, DeadLetters, Span};
 
 use crate::labels::{
-    self, AUTO_DELETE, BURIES, CONSUMER_TIMEOUT, DEAD_EXCHANGE, EXPIRES, Holder, ID, MAX_LENGTH,
-    MAX_LENGTH_BYTES, MAX_PRIORITY, MESSAGE_TTL, OVERFLOW, OWNER, SINGLE_CONSUMER, USED_AT,
+    self, AUTO_DELETE, BURIES, DEAD_EXCHANGE, EXPIRES, Holder, ID, MAX_PRIORITY, OWNER, USED_AT,
     topic_name,
 };
 use crate::limits;
@@ -82,30 +82,13 @@ pub(crate) fn authorize_own_topic(session: &Session, queue: &str) -> Result<(), 
 
 /// Returns the labels with their settings. The broker refuses those that need a higher level.
 fn settings(labels: &Settings, has_level_nine: bool) -> Settings {
-    let number = |key| labels.get(key).and_then(|it| it.parse::<u64>().ok());
-    let span = |key| number(key).map(|millis| Span::Number(millis.max(1_000)));
-    let (mut set, has_exchange) = (labels.clone(), labels.contains_key(DEAD_EXCHANGE));
-    if has_exchange && has_level_nine {
+    let mut set = labels.clone();
+    if labels.contains_key(DEAD_EXCHANGE) && has_level_nine {
         set.extend(labels::flags([(BURIES, true)]));
         set.extend([keys::EXPIRED.with(Bury), keys::DEAD_RETENTION.with(Span::Unlimited)]);
     } else {
         set.extend([keys::DEAD_LETTERS.with(DeadLetters::Drop)]);
     }
-    let overflow = match labels.get(OVERFLOW).map(String::as_str) {
-        None | Some("drop-head") if has_exchange => Overflow::Bury,
-        None | Some("drop-head") => Overflow::Drop,
-        Some(_) => Overflow::Reject,
-    };
-    let further = [
-        // Published messages have a header for this. The setting covers those of other protocols.
-        span(MESSAGE_TTL).filter(|_| has_level_nine || !has_exchange).map(|it| keys::TTL.with(it)),
-        number(MAX_PRIORITY).filter(|_| has_level_nine).map(|it| keys::MAX_PRIORITY.with(it)),
-        number(MAX_LENGTH).map(|it| keys::MAX_LENGTH.with(it)),
-        number(MAX_LENGTH_BYTES).map(|it| keys::MAX_LENGTH_BYTES.with(it)),
-        number(MAX_LENGTH).or(number(MAX_LENGTH_BYTES)).map(|_| keys::OVERFLOW.with(overflow)),
-        span(CONSUMER_TIMEOUT).map(|it| keys::WORKER_TIMEOUT.with(it)),
-        labels.get(SINGLE_CONSUMER).map(|_| keys::ACTIVE_WORKERS.with(One)),
-    ];
-    set.extend(further.into_iter().flatten());
+    set.extend(settings_of_arguments(&set, has_level_nine));
     set
 }

@@ -148,7 +148,7 @@ fn run_expirer(
             let Some(session) = node.expiring_session(client.as_ref(), &queue) else { return };
             let round = async {
                 let sources = node.broker.queues().find_queue(session, queue.name()).await?.1;
-                if queue.has(BURIES) && !sources.is_empty() {
+                if queue.is_set(BURIES) && !sources.is_empty() {
                     let all: Vec<_> = sources
                         .iter()
                         .map(|it| Box::pin(node.move_buried(session, &queue, it, sources.len())))

@@ -20,7 +20,7 @@ use crate::consumer::{Keeper, ready_messages};
 use crate::deliveries::{ConsumerId, Deliveries};
 use crate::error::{Code, Failure};
 use crate::format::short;
-use crate::labels::{Declared, MAX_LENGTH, MESSAGE_TTL, SINGLE_CONSUMER};
+use crate::labels::Declared;
 use crate::limits;
 use crate::message::Message;
 
@@ -53,9 +53,9 @@ impl Feed {
             node.own_topics(queue).any(|topic| topic.partitions.iter().any(|it| !it.formed));
         let is_plain = is_alone
             && self.arguments.priority == 0
-            && !queue.has(SINGLE_CONSUMER)
-            && queue.number(MESSAGE_TTL) != Some(0)
-            && !queue.has(MAX_LENGTH);
+            && !queue.has_one_worker()
+            && queue.unenforced_ttl_ms() != Some(0)
+            && !queue.has(duramen_queue::keys::MAX_LENGTH.name());
         if node.has_level_nine()
             && !(is_new && is_plain)
             && let Some(credit) = self.credit().now_or_never()

@@ -8,28 +8,17 @@ use std::ops::Bound;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use duramen_broker::labels::amqp;
 use duramen_metadata::{Queue, Settings};
-use duramen_queue::keys;
+use duramen_queue::keys::{self, One};
 use duramen_topology::names;
-use duramen_types::{NodeId, QueueId};
+use duramen_types::{NodeId, QueueId, label};
 
 use crate::limits;
 
 /// Of an exclusive queue with a topic: the node and the number of its connection.
 pub(crate) const OWNER: &str = "label.amqp.owner";
-pub(crate) const MESSAGE_TTL: &str = "label.amqp.x-message-ttl";
-pub(crate) const EXPIRES: &str = "label.amqp.x-expires";
-pub(crate) const MAX_LENGTH: &str = "label.amqp.x-max-length";
-pub(crate) const MAX_LENGTH_BYTES: &str = "label.amqp.x-max-length-bytes";
-pub(crate) const OVERFLOW: &str = "label.amqp.x-overflow";
-pub(crate) const SINGLE_CONSUMER: &str = "label.amqp.x-single-active-consumer";
-pub(crate) const CONSUMER_TIMEOUT: &str = "label.amqp.x-consumer-timeout";
 pub(crate) const QUEUE_TYPE: &str = "label.amqp.x-queue-type";
-pub(crate) const DELIVERY_LIMIT: &str = "label.amqp.x-delivery-limit";
-/// The queue makes its own dead letters, and the listener moves them to the dead-letter exchange.
-pub(crate) const BURIES: &str = "label.amqp.buries";
-/// Of an auto-delete queue: it has had a consumer.
-pub(crate) const CONSUMED: &str = "label.amqp.consumed";
 /// Of a [lingering](crate::lingering) queue: when its last consumer left, in milliseconds since 1970.
 pub(crate) const ENDED_AT: &str = "label.amqp.ended-at";
 /// Of a queue with `x-expires`: when it was last used, in milliseconds since 1970.
@@ -39,6 +28,10 @@ pub(crate) const USED_AT: &str = "label.amqp.used-at";
 pub(crate) const PREFIX: &str = "label.amqp.";
 
 pub(crate) use duramen_broker::EXCHANGE_PREFIX;
+pub(crate) use duramen_broker::labels::amqp::{
+    BURIES, CONSUMED, CONSUMER_TIMEOUT, DELIVERY_LIMIT, EXPIRES, MAX_LENGTH, MAX_LENGTH_BYTES,
+    MESSAGE_TTL, OVERFLOW, SINGLE_CONSUMER,
+};
 pub(crate) use duramen_broker::labels::{DELETING, topic_name};
 pub(crate) use duramen_metadata::{DEAD_EXCHANGE, DEAD_ROUTING_KEY, Holder};
 pub(crate) use duramen_topology::labels::{AUTO_DELETE, CONSUMERS, DURABLE, ID, MAX_PRIORITY};
@@ -82,6 +75,20 @@ impl Declared {
         self.0.settings.contains_key(key)
     }
 
+    pub(crate) fn is_set(&self, flag: &str) -> bool {
+        label::is_set(&self.0.settings, flag)
+    }
+
+    /// Whether the queue ends as soon as it has no consumer.
+    pub(crate) fn ends_when_unused(&self) -> bool {
+        let is_cleared = self.has(AUTO_DELETE) && !self.is_set(AUTO_DELETE);
+        self.is_set(CONSUMED) && !is_cleared
+    }
+
+    pub(crate) fn has_one_worker(&self) -> bool {
+        keys::ACTIVE_WORKERS.is(&self.0.settings, &One)
+    }
+
     pub(crate) fn number<T: FromStr>(&self, key: &str) -> Option<T> {
         self.label(key)?.parse().ok()
     }
@@ -100,7 +107,7 @@ impl Declared {
 
     /// Whether the listeners must find the expired messages themselves.
     pub(crate) fn is_polled(&self) -> bool {
-        self.has(DEAD_EXCHANGE) && !self.has(BURIES)
+        amqp::is_polled(&self.0.settings)
     }
 
     pub(crate) fn is_exchange(&self) -> bool {
@@ -109,7 +116,7 @@ impl Declared {
 
     /// Whether the deletion of the queue has begun. Its topics are deleted first.
     pub(crate) fn is_half_deleted(&self) -> bool {
-        let has_begun = self.has(DELETING) || self.0.topics.is_empty();
+        let has_begun = self.is_set(DELETING) || self.0.topics.is_empty();
         self.is_from_amqp() && !self.is_exchange() && self.0.holder.is_none() && has_begun
     }
 
@@ -147,9 +154,26 @@ impl Declared {
         scaled.div_ceil(usize::from(priority_max.max(1)))
     }
 
-    /// Returns the shorter of the queue's time to live and that of a message, in milliseconds.
+    /// Returns after how many milliseconds an unanswered message closes its channel.
+    pub(crate) fn consumer_timeout_ms(&self) -> Option<u64> {
+        let declared = self.number(CONSUMER_TIMEOUT)?;
+        if amqp::is_beyond_setting(declared, keys::WORKER_TIMEOUT, &self.0.settings) {
+            return Some(declared);
+        }
+        keys::WORKER_TIMEOUT.millis(&self.0.settings)
+    }
+
+    /// Returns the declared time to live, unless the setting `ttl` enforces it or has replaced it.
+    pub(crate) fn unenforced_ttl_ms(&self) -> Option<u64> {
+        let declared = self.number(MESSAGE_TTL)?;
+        let applies =
+            self.is_polled() || amqp::is_beyond_setting(declared, keys::TTL, &self.0.settings);
+        applies.then_some(declared)
+    }
+
+    /// Returns the shorter of [`Self::unenforced_ttl_ms`] and a message's own time to live.
     pub(crate) fn ttl_ms(&self, own_ms: Option<u64>) -> Option<i64> {
-        let shorter = own_ms.into_iter().chain(self.number(MESSAGE_TTL)).min()?;
+        let shorter = own_ms.into_iter().chain(self.unenforced_ttl_ms()).min()?;
         let millis = if shorter == 0 { limits::TTL_OF_ZERO_MS } else { shorter };
         Some(i64::try_from(millis).unwrap_or(i64::MAX))
     }
@@ -171,6 +195,17 @@ mod tests {
         let topics =
             std::collections::BTreeSet::from(names.map(|(it, level)| topic_name(it, level)));
         assert_eq!(topics.iter().filter(|name| is_topic_name(name)).count(), names.len());
+    }
+
+    #[test]
+    fn stored_flag_with_the_value_false_deletes_nothing() {
+        let stored = [(AUTO_DELETE, "false"), (CONSUMED, "true"), (DELETING, "no")];
+        let settings = stored.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+        let queue = Declared(Arc::new(Queue { settings, ..Queue::default() }));
+        assert_eq!(
+            [queue.is_set(AUTO_DELETE), queue.ends_when_unused(), queue.is_set(DELETING)],
+            [false; 3]
+        );
     }
 
     #[test]

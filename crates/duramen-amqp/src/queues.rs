@@ -109,7 +109,7 @@ impl Client {
             declared.message_count = counts?.ready;
             declared.consumer_count = census.known.all;
             // The deletion after the last consumer is overdue. It must not take the client's next messages.
-            if !declare.passive && queue.has(CONSUMED) && census.known.all == 0 {
+            if !declare.passive && queue.ends_when_unused() && census.known.all == 0 {
                 with_retries(|| {
                     node.relabel(&node.own, &queue, Settings::new(), vec![CONSUMED.to_owned()])
                 })
@@ -335,7 +335,11 @@ impl Node {
 /// Checks that a repeated declaration has the labels of the first one.
 fn check_equivalent(found: &Declared, wanted: &Settings, keys: &[&str]) -> Result<(), Failure> {
     let wanted = |key: &str| wanted.get(key).map(String::as_str);
-    let Some(key) = keys.iter().find(|key| found.label(key) != wanted(key)) else { return Ok(()) };
+    let differs = |key: &str| match key {
+        DURABLE | AUTO_DELETE | SINGLE_CONSUMER => found.is_set(key) != wanted(key).is_some(),
+        _ => found.label(key) != wanted(key),
+    };
+    let Some(key) = keys.iter().find(|key| differs(key)) else { return Ok(()) };
     Err(inequivalent(
         found.name(),
         key.trim_start_matches(labels::PREFIX),

@@ -10,7 +10,7 @@ use futures::StreamExt as _;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::error::{Code, Failure, ignore_missing};
-use crate::labels::{CONSUMED, Declared, EXPIRES, USED_AT};
+use crate::labels::{Declared, EXPIRES, USED_AT};
 use crate::limits;
 use crate::lingering::Taking;
 use crate::node::{Node, with_retries};
@@ -121,7 +121,7 @@ impl Sweeper<'_> {
         let watched: Vec<_> = queues
             .iter()
             .filter(|it| it.owner().is_none_or(|it| it.node == this))
-            .filter(|it| it.has(CONSUMED) || it.has(EXPIRES) || it.is_lingering())
+            .filter(|it| it.ends_when_unused() || it.has(EXPIRES) || it.is_lingering())
             .cloned()
             .collect();
         let (before, mut unused) = (std::mem::take(&mut self.used), Vec::new());
@@ -138,7 +138,7 @@ impl Sweeper<'_> {
                         > period.min(limits::UNUSED_MS).unsigned_abs().into()
             });
             let mut is_due = census.is_unused() && is_expired;
-            if census.is_unused() && (queue.has(CONSUMED) || queue.is_lingering()) {
+            if census.is_unused() && (queue.ends_when_unused() || queue.is_lingering()) {
                 let seen =
                     unused_since.remove(&queue.id()).filter(|(it, _)| Arc::ptr_eq(&it.0, &queue.0));
                 let since = seen.map_or_else(Instant::now, |it| it.1);

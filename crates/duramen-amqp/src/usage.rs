@@ -94,7 +94,7 @@ impl Counted {
         drop(self);
         drop(node.record_consumers(&queue).await);
         let Ok(Some(queue)) = node.current(&queue) else { return };
-        if queue.has(AUTO_DELETE) {
+        if queue.is_set(AUTO_DELETE) {
             drop(node.end_if_unused(&queue, taking).await);
         } else {
             drop(node.note_use(&queue).await);
@@ -213,7 +213,7 @@ impl Node {
             Consumers { all: 1, exclusive: is_exclusive.into() };
         let mut counted =
             Counted { node: Arc::clone(self), queue: queue.clone(), is_exclusive, is_alone: false };
-        if is_exclusive || queue.has(AUTO_DELETE) || queue.has(EXPIRES) {
+        if is_exclusive || queue.is_set(AUTO_DELETE) || queue.has(EXPIRES) {
             with_retries(|| self.record_consumers(queue)).await?;
         } else {
             // An ordinary consumer must work while the metadata cannot be changed.
@@ -226,7 +226,7 @@ impl Node {
             return Err(in_use());
         }
         // An exclusive queue ends with its connection at the latest, so no other node must know this.
-        if queue.has(AUTO_DELETE) && !queue.has(CONSUMED) && queue.owner().is_none() {
+        if queue.is_set(AUTO_DELETE) && !queue.ends_when_unused() && queue.owner().is_none() {
             with_retries(|| self.relabel(&self.own, queue, flags([(CONSUMED, true)]), Vec::new()))
                 .await?;
         }

@@ -3,6 +3,7 @@
 //! Every listener can write labels. A label that routes messages or lets a node delete a topic
 //! therefore needs the same permission as the call that has this effect.
 
+pub mod amqp;
 pub mod pubsub;
 pub mod servicebus;
 
@@ -11,7 +12,7 @@ use duramen_metadata::{
 };
 use duramen_topology::labels::{ALTERNATE, BINDING};
 use duramen_topology::names::{self, EXCHANGE_PREFIX};
-use duramen_types::label::RETIRED;
+use duramen_types::label::{RETIRED, is_set};
 use percent_encoding::percent_decode_str;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -131,7 +132,7 @@ pub(crate) fn authorize_leftovers(
     }
     for id in after.topics.keys().filter(|id| !before.topics.contains_key(id)) {
         let Some(topic) = local.metadata().state().topic_by_id(*id).cloned() else { continue };
-        if topic.settings.contains_key(TEMPORARY) && is_topic_of(&topic, &after.name) {
+        if is_set(&topic.settings, TEMPORARY) && is_topic_of(&topic, &after.name) {
             local.guard.authorize_quietly(
                 caller,
                 Operation::Delete,

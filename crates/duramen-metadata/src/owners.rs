@@ -62,7 +62,9 @@ impl QueueChange {
             .any(|key| self.writes(key))
     }
 
-    fn writes(&self, key: &str) -> bool {
+    /// Whether the change sets or resets a key.
+    #[must_use]
+    pub fn writes(&self, key: &str) -> bool {
         self.set.contains_key(key) || self.unset.iter().any(|it| it == key)
     }
 }

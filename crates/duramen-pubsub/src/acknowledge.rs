@@ -6,6 +6,7 @@ use std::time::Duration;
 use duramen_broker::OutputTopic;
 use duramen_metadata::Queue;
 use duramen_queue::{Outcome, Settled};
+use duramen_types::label::is_set;
 use tonic::{Code, Status};
 use tonic_types::{ErrorInfo, StatusExt as _};
 
@@ -102,7 +103,7 @@ pub(crate) async fn settle(
             (Settled::Early, _) => AckResult::Unordered,
             _ => AckResult::Invalid,
         });
-    Ok(if queue.settings.contains_key(EXACTLY_ONCE) { results.collect() } else { Vec::new() })
+    Ok(if is_set(&queue.settings, EXACTLY_ONCE) { results.collect() } else { Vec::new() })
 }
 
 /// Answers a unary call. Java's client takes every ack id that an error does not list as recorded. Python's

@@ -10,7 +10,7 @@ use duramen_broker::{Operation, Resource, hashed_id};
 use duramen_group::GroupName;
 use duramen_metadata::{Queue, Settings, State, Topic, dead_topic, is_topic_name};
 use duramen_types::FeatureLevel;
-use duramen_types::label::{PUBSUB_NAME, RETIRED};
+use duramen_types::label::{PUBSUB_NAME, RETIRED, is_set};
 use tonic::Code;
 
 use crate::call::Call;
@@ -104,7 +104,7 @@ pub(crate) fn has_project(stored: &impl Stored) -> bool {
 }
 
 pub(crate) fn is_retired(stored: &impl Stored) -> bool {
-    stored.settings().contains_key(RETIRED) && has_project(stored)
+    is_set(stored.settings(), RETIRED) && has_project(stored)
 }
 
 /// Returns the full name of a topic or a queue for a client in a project.

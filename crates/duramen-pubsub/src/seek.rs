@@ -4,6 +4,7 @@ use duramen_broker::Source;
 use duramen_metadata::{Queue, Topic};
 use duramen_queue::Start;
 use duramen_types::Timestamp;
+use duramen_types::label::is_set;
 use tonic::Code;
 
 use crate::call::Call;
@@ -39,7 +40,7 @@ async fn seek_time(call: &Call, queue: &Queue, time: Timestamp) -> Result<(), Ca
         queue.settings.get(CREATED).and_then(|it| it.parse().ok()).map(Timestamp::from_millis);
     let replays_all = subscriptions::topics_of(call, queue)?.iter().all(|it| retains(it));
     match created.filter(|_| !replays_all) {
-        Some(_) if !queue.settings.contains_key(RETAIN_ACKED) => {
+        Some(_) if !is_set(&queue.settings, RETAIN_ACKED) => {
             queues.skip_messages(session, name, Start::Time(time)).await?
         }
         Some(created) if time < created => {

@@ -6,7 +6,7 @@ use duramen_metadata::{Queue, Settings, Topic};
 use duramen_queue::Policy;
 use duramen_queue::keys::{self, ByKey, DeadLetters, Retry, Skip, Span};
 use duramen_types::FeatureLevel;
-use duramen_types::label::{DEAD_SUBSCRIPTION, EXPIRATION};
+use duramen_types::label::{self, DEAD_SUBSCRIPTION, EXPIRATION};
 
 use crate::error::{CallError, is_set, reject_used};
 use crate::labels::{
@@ -211,12 +211,12 @@ pub(crate) fn describe(
     Ok(v1::Subscription {
         name: projects::path(project, queue),
         detached: settings.contains_key(DETACHED),
-        enable_exactly_once_delivery: settings.contains_key(EXACTLY_ONCE),
+        enable_exactly_once_delivery: label::is_set(settings, EXACTLY_ONCE),
         topic_message_retention_duration: of_topic.and_then(time::duration_to_wire),
         topic: topic.unwrap_or_else(|| names::DELETED_TOPIC.to_owned()),
         push_config: Some(push::config::of(settings).unwrap_or_default()),
         ack_deadline_seconds: policy.lease.as_secs().try_into().unwrap_or(i32::MAX),
-        retain_acked_messages: settings.contains_key(RETAIN_ACKED),
+        retain_acked_messages: label::is_set(settings, RETAIN_ACKED),
         message_retention_duration: time::duration_to_wire(retention.unwrap_or(limits::WEEK)),
         labels: labels::of(settings),
         enable_message_ordering: is_ordered(settings),

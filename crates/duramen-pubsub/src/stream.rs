@@ -10,6 +10,7 @@ use duramen_metadata::Queue;
 use duramen_net::Charge;
 use duramen_net::grpc::{Charged, Encoded, Messages};
 use duramen_queue::{DeliveryId, Outcome, Settled};
+use duramen_types::label::is_set;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use prost::Message as _;
@@ -210,7 +211,7 @@ fn response(
     charge: Option<Arc<Charge>>,
 ) -> Response {
     message.subscription_properties = Some(SubscriptionProperties {
-        exactly_once_delivery_enabled: queue.settings.contains_key(EXACTLY_ONCE),
+        exactly_once_delivery_enabled: is_set(&queue.settings, EXACTLY_ONCE),
         message_ordering_enabled: settings::is_ordered(&queue.settings),
     });
     Charged { message, charge }

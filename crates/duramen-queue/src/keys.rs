@@ -145,6 +145,14 @@ pub enum Span {
     Unlimited,
 }
 
+impl Key<Span> {
+    /// Returns the value in milliseconds, unless it is a word such as `none`.
+    #[must_use]
+    pub fn millis(&self, settings: &BTreeMap<String, String>) -> Option<u64> {
+        crate::policy::duration(self.text(settings))?.as_millis().try_into().ok()
+    }
+}
+
 impl fmt::Display for Span {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -333,7 +333,7 @@ fn number<T: std::str::FromStr + PartialOrd>(text: &str, range: RangeInclusive<T
 }
 
 /// Parses milliseconds or a duration with a unit.
-fn duration(text: &str) -> Option<Duration> {
+pub(crate) fn duration(text: &str) -> Option<Duration> {
     // Settings are stored, and older nodes reject more digits.
     if text.bytes().filter(u8::is_ascii_digit).count() > 14 {
         return None;

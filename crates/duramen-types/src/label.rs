@@ -45,6 +45,12 @@ pub fn is_label(key: &str) -> bool {
     key.starts_with(PREFIX)
 }
 
+/// Whether a flag is set. Earlier versions have stored any value that a user gave.
+#[must_use]
+pub fn is_set(settings: &BTreeMap<String, String>, flag: &str) -> bool {
+    settings.get(flag).is_some_and(|value| value.eq_ignore_ascii_case("true"))
+}
+
 /// Returns the value of a setting without the query of a push endpoint, which may be a secret.
 #[must_use]
 pub fn without_secret<'a>(key: &str, value: &'a str) -> &'a str {

@@ -142,13 +142,13 @@ pub(super) fn of_queue(queue: &Declared) -> Value {
         "vhost": names::host(queue.name()),
         "type": queue.label(QUEUE_TYPE).unwrap_or("classic"),
         "durable": is_durable(queue),
-        "auto_delete": queue.has(AUTO_DELETE),
+        "auto_delete": queue.is_set(AUTO_DELETE),
         "arguments": arguments.collect::<Value>(),
     })
 }
 
 fn is_durable(queue: &Declared) -> bool {
-    queue.has(DURABLE) || !queue.is_from_amqp()
+    queue.is_set(DURABLE) || !queue.is_from_amqp()
 }
 
 pub(super) fn of_exchange(it: &Declaration) -> Value {

@@ -100,7 +100,7 @@ async fn prune(local: &ServingNode, unbound: Option<&Binding>) -> Result<(), Bro
         }
         if let Ok(left) = find(local, &change.name)
             && left.id == change.id
-            && left.settings.contains_key(labels::AUTO_DELETE)
+            && duramen_types::label::is_set(&left.settings, labels::AUTO_DELETE)
             && !left.settings.keys().any(|key| key.starts_with(labels::BINDING))
         {
             delete(local, &left).await?;

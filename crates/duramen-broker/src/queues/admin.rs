@@ -112,6 +112,10 @@ impl Queues {
         }
         let mut change =
             self.plan(session, &edit, QueueId::new(self.or_random(request_id))).await?;
+        // A backup may have any label, and a restore of a queue without topics cannot be recognized.
+        if !change.topics.is_empty() && !labels::is_restore(local, session, &change) {
+            labels::amqp::translate(&Settings::new(), &mut change, local.metadata().level())?;
+        }
         labels::servicebus::authorize_writes(local, session, &Queue::default(), &mut change)?;
         let creating = async {
             let queue = local.metadata().state().created_queue(&change)?;
@@ -157,6 +161,7 @@ impl Queues {
         let OpenQueue { local, queue: old, .. } =
             self.open_queue(session, operation, &edit.name).await?;
         let mut change = self.plan(session, &edit, old.id).await?;
+        labels::amqp::translate(&old.settings, &mut change, local.metadata().level())?;
         labels::servicebus::authorize_writes(local, session, &old, &mut change)?;
         let queue = local.metadata().state().altered_queue(&change)?;
         let policy = self.check_policy(session, &old, &queue, &edit).await?;

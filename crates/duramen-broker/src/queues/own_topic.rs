@@ -10,6 +10,7 @@ use duramen_metadata::{
 use duramen_node::find_fresh;
 use duramen_queue::keys::{self, Beginning, Retry};
 use duramen_topology::names::EXCHANGE_PREFIX;
+use duramen_types::label::is_set;
 use futures::future::try_join_all;
 
 use super::Queues;
@@ -152,7 +153,7 @@ impl Queues {
     /// Sets whether a node may delete a topic in its own name.
     async fn set_temporary(&self, topic: &Topic, is_temporary: bool) -> Result<(), BrokerError> {
         let mut edit = TopicEdit { name: topic.name.clone(), ..TopicEdit::default() };
-        match (topic.settings.contains_key(TEMPORARY), is_temporary) {
+        match (is_set(&topic.settings, TEMPORARY), is_temporary) {
             (false, true) => edit.set.extend([flag(TEMPORARY)]),
             (true, false) => edit.unset.push(TEMPORARY.to_owned()),
             _ => return Ok(()),
@@ -216,7 +217,7 @@ impl Queues {
     ) -> Result<(), BrokerError> {
         let mut topics = own_topics(&self.gate.local()?.metadata().state(), queue);
         topics.retain(|topic| names.contains(&topic.name));
-        topics.retain(|topic| !only_temporary || topic.settings.contains_key(TEMPORARY));
+        topics.retain(|topic| !only_temporary || is_set(&topic.settings, TEMPORARY));
         if topics.len() > 1 {
             for topic in &topics {
                 session.authorize(Operation::Delete, Resource::Topic(&topic.name))?;

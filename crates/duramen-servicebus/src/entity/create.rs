@@ -162,7 +162,9 @@ pub(crate) async fn at_first_use(
         queue(node, user, name, settings).await?;
     }
     if let Use::Receive { sessions } = purpose
-        && queues.known_queue(user, &full)?.is_some_and(|it| it.settings.contains_key(UNDECIDED))
+        && queues
+            .known_queue(user, &full)?
+            .is_some_and(|it| duramen_types::label::is_set(&it.settings, UNDECIDED))
     {
         let set = sessions.then(|| keys::SESSIONS.with("on")).into_iter().collect();
         queues
