@@ -209,7 +209,7 @@ impl Dispatcher {
             match to_reference(change, entry) {
                 Change::Ledger(id, change) => {
                     if let Some(queue) = self.queues.running.get_mut(&id) {
-                        queue.ledger.apply(&change);
+                        queue.messages.ledger.apply(&change);
                     }
                 }
                 Change::Route(destination, change) => self.sender.add(destination, &change),
@@ -227,7 +227,8 @@ impl Dispatcher {
     /// Returns the leader's copy of the replicated state.
     #[cfg(test)]
     pub(crate) fn ledgers(&self) -> Ledgers {
-        let copies = self.queues.running.iter().map(|(id, it)| (*id, Arc::new(it.ledger.clone())));
+        let copies =
+            self.queues.running.iter().map(|(id, it)| (*id, Arc::new(it.messages.ledger.clone())));
         let mut ledgers = Ledgers::of(copies.collect(), self.queues.newest);
         assert_eq!(ledgers.open_messages(), self.open_messages);
         ledgers.outbox = self.sender.outbox.clone();
@@ -263,7 +264,7 @@ impl Queues {
                 }
             }
             let Some(queue) = self.running.get_mut(&id) else { continue };
-            if queue.define(policy, first_offset, round.now) {
+            if queue.messages.define(policy, first_offset, round.now) {
                 self.wake(id, round.now.monotonic);
             }
         }
@@ -309,7 +310,7 @@ impl Queues {
             queue.timer = queue.step(round)?.map(|time| time.max(now));
             self.timers.extend(queue.timer.map(|time| (time, id)));
             include(&mut self.waiting, id, queue.awaits_records());
-            include(&mut self.full, id, queue.is_full(round));
+            include(&mut self.full, id, queue.messages.is_full(round));
         }
         Ok(())
     }

@@ -12,7 +12,7 @@ use crate::offset_map::OffsetMap;
 
 impl Queue {
     pub(crate) fn assert_index_matches_ledger(&self) {
-        let kept = &self.index;
+        let kept = &self.messages.index;
         let Index {
             ready,
             suspects,
@@ -28,7 +28,10 @@ impl Queue {
             unread: _,
             suspect_holders: _,
             lease_check: _,
-        } = Index::of(&self.ledger, &self.policy, Duration::ZERO);
+            front: _,
+            behind_since: _,
+            duplicates: _,
+        } = Index::of(&self.messages.ledger, &self.messages.policy, Duration::ZERO);
         let by_offset: BTreeSet<_> = kept.ready.iter().map(|(offset, _)| offset).collect();
         assert!(ready.iter().map(|(it, _)| it).eq(by_offset), "{:?} is not {ready:?}", kept.ready);
         assert_eq!(kept.ready.len(), ready.len());
@@ -43,13 +46,17 @@ impl Queue {
         assert_eq!(kept.deferred, deferred);
         assert_eq!(kept.keyless, keyless);
         assert!(leases.is_empty() || kept.lease_check.is_some(), "leases would never expire");
-        for offset in [offsets(&self.series), offsets(&self.first_times)].concat() {
-            assert!(self.message(offset).is_some(), "{offset} has ended, but is remembered");
+        for offset in [offsets(&self.messages.series), offsets(&self.messages.first_times)].concat()
+        {
+            assert!(
+                self.messages.message(offset).is_some(),
+                "{offset} has ended, but is remembered"
+            );
         }
-        let locks = Locks::of(&self.ledger, Duration::ZERO);
-        assert_eq!(self.locks.due().is_some(), locks.due().is_some());
-        for key in self.ledger.sessions.all.keys() {
-            assert_eq!(self.locks.contains(*key), locks.contains(*key));
+        let locks = Locks::of(&self.messages.ledger, Duration::ZERO);
+        assert_eq!(self.sessions.locks.due().is_some(), locks.due().is_some());
+        for key in self.messages.ledger.sessions.all.keys() {
+            assert_eq!(self.sessions.locks.contains(*key), locks.contains(*key));
         }
     }
 }

@@ -10,7 +10,8 @@ use std::cell::LazyCell;
 use duramen_env::planted::{Planted, is_planted};
 use duramen_types::Offset;
 
-use super::{CallError, Queue};
+use super::CallError;
+use super::messages::Messages;
 use crate::call::Carry;
 use crate::error::QueueError;
 use crate::format::{Attachment, AttachmentKind, End, LedgerChange, Message};
@@ -21,7 +22,7 @@ use crate::round::{Phase, Round};
 const TRIM_CAUSES: &str = "by delete-records, with a tier that was switched off or lost objects, \
                            or beyond retention.hold.bytes in a topic without a tier";
 
-impl Queue {
+impl Messages {
     /// Copies some of the messages whose records will be deleted. Returns where to continue.
     pub(super) fn carry(
         &mut self,

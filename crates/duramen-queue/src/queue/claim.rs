@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use duramen_types::Offset;
 
-use super::Queue;
+use super::messages::Messages;
 use crate::call::{Reply, Ticket};
 use crate::error::ReadError;
 use crate::format::{End, State};
@@ -52,26 +52,46 @@ impl Claims {
             .chain(self.granted.map(|(_, end)| end))
             .min()
     }
-}
 
-impl Queue {
-    pub(super) fn serve_claims(&mut self, round: &mut Round<'_>) -> Result<(), ReadError> {
+    pub(super) fn serve(
+        &mut self,
+        messages: &mut Messages,
+        round: &mut Round<'_>,
+    ) -> Result<(), ReadError> {
         let now = round.now.monotonic;
-        self.claims.granted.take_if(|(_, end)| *end <= now);
-        if self.claims.granted.is_none() && !self.claims.waiting.is_empty() {
-            let page = self.oldest_dead_letters(round)?;
+        self.granted.take_if(|(_, end)| *end <= now);
+        if self.granted.is_none() && !self.waiting.is_empty() {
+            let page = messages.oldest_dead_letters(round)?;
             if !page.messages.is_empty() {
-                let claim = self.claims.waiting.remove(0);
-                self.claims.granted = Some((claim.claimant, now + limits::CLAIM_TIME));
+                let claim = self.waiting.remove(0);
+                self.granted = Some((claim.claimant, now + limits::CLAIM_TIME));
                 round.reply(claim.ticket, Reply::Page(page));
             }
         }
-        for claim in self.claims.waiting.extract_if(.., |claim| claim.deadline <= now) {
+        for claim in self.waiting.extract_if(.., |claim| claim.deadline <= now) {
             round.reply(claim.ticket, Reply::Page(Page::default()));
         }
         Ok(())
     }
 
+    pub(super) fn discard(
+        &mut self,
+        messages: &mut Messages,
+        round: &mut Round<'_>,
+        claimant: u64,
+        offsets: &[Offset],
+    ) -> Reply {
+        for &offset in offsets {
+            if messages.message(offset).is_some_and(|it| matches!(it.state, State::Dead { .. })) {
+                messages.end(round, offset, End::Moved);
+            }
+        }
+        self.release(claimant);
+        Reply::Done
+    }
+}
+
+impl Messages {
     fn oldest_dead_letters(&self, round: &mut Round<'_>) -> Result<Page, ReadError> {
         let (mut page, mut bytes) = (Page::default(), 0);
         for &(_, offset) in self.index.claimable.iter().take(limits::CLAIM_MESSAGES) {
@@ -88,20 +108,5 @@ impl Queue {
             page.messages.push(peeked);
         }
         Ok(page)
-    }
-
-    pub(super) fn discard(
-        &mut self,
-        round: &mut Round<'_>,
-        claimant: u64,
-        offsets: &[Offset],
-    ) -> Reply {
-        for &offset in offsets {
-            if self.message(offset).is_some_and(|it| matches!(it.state, State::Dead { .. })) {
-                self.end(round, offset, End::Moved);
-            }
-        }
-        self.claims.release(claimant);
-        Reply::Done
     }
 }

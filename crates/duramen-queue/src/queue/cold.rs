@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use duramen_types::Offset;
 
-use super::{CallError, Queue};
+use super::CallError;
+use super::messages::Messages;
 use crate::call::Call;
 use crate::error::QueueError;
 use crate::format::AttachmentKind;
@@ -39,7 +40,7 @@ impl TierWaits {
     }
 }
 
-impl Queue {
+impl Messages {
     /// Returns the call in a form that needs no request, or rejects it until the tier has responded.
     pub(super) fn prepare_cold(
         &self,

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use duramen_types::Offset;
 
-use super::locks::WITH_THE_LOCK;
+use super::CallError;
+use super::locks::{Locks, WITH_THE_LOCK};
+use super::messages::Messages;
 use super::ready::Facts;
-use super::{CallError, Queue};
 use crate::call::{DeliveryId, Fate, Outcome, Reply, Settled, Taken, Ticket};
 use crate::error::{QueueError, ReadError};
 use crate::format::{Attachment, LedgerChange, Message, State};
@@ -17,7 +18,7 @@ use crate::report::Counted;
 use crate::round::{Phase, Round};
 use crate::session_call::SessionLock;
 
-impl Queue {
+impl Messages {
     /// Applies [`Outcome::Return`] to the latest delivery of a message.
     pub(super) fn give_back(
         &mut self,
@@ -70,7 +71,7 @@ impl Queue {
             if self.policy.looks_ahead() {
                 self.index.ready.learn(offset, Facts::of(&stored.record, &self.policy));
             }
-            self.front.take_if(|(front, _)| *front == offset);
+            self.index.front.take_if(|(front, _)| *front == offset);
             round.attach(self.id, offset, Attachment::Record(stored));
         }
         Ok(fits)
@@ -81,9 +82,10 @@ impl Queue {
         round: &mut Round<'_>,
         mut offsets: Vec<Offset>,
         lock: Option<SessionLock>,
+        locks: &Locks,
     ) -> Result<Taken, CallError> {
         self.check_sessions(lock.is_some())?;
-        let session = lock.map(|lock| self.held(round, &lock)).transpose()?;
+        let session = lock.map(|lock| locks.held(round, &lock)).transpose()?;
         offsets.sort_unstable();
         offsets.dedup();
         if offsets.len() > self.lease_room() {
@@ -126,7 +128,7 @@ impl Queue {
             .into_iter()
             .map(|(message, record)| self.deliver(round, message, record, lease, None))
             .collect();
-        let lease = session.map_or(lease, |key| self.locks.left(key, round.now.monotonic));
+        let lease = session.map_or(lease, |key| locks.left(key, round.now.monotonic));
         Ok(Taken { deliveries, lease, ..Taken::default() })
     }
 

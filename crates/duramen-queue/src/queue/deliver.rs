@@ -8,14 +8,14 @@ use duramen_env::planted::{Planted, is_planted};
 use duramen_record::PlainRecord;
 use duramen_types::{Offset, Timestamp};
 
-use super::Queue;
+use super::messages::Messages;
 use crate::call::{Delivery, DeliveryId, Reply, Series, Take, Taken};
 use crate::error::ReadError;
 use crate::format::{DeadCause, End, LedgerChange, Message, State, StoredRecord};
 use crate::records::Found;
 use crate::round::{Phase, Round};
 
-impl Queue {
+impl Messages {
     /// Number of further messages that may be leased.
     pub(super) fn lease_room(&self) -> usize {
         self.policy.in_flight_max.saturating_sub(self.index.leases.len())

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use duramen_types::{FeatureLevel, Offset, Timestamp};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::Queue;
+use super::messages::Messages;
 use crate::duplicate_marks::DuplicateMarks;
 use crate::format::{LedgerChange, MarkBlock, StoredRecord};
 use crate::policy::{Policy, WindowStart};
@@ -93,16 +93,16 @@ impl Duplicates {
     }
 }
 
-impl Queue {
+impl Messages {
     /// Updates the ledger's marks after records were examined.
     pub(super) fn advance_duplicate_window(&mut self, round: &mut Round<'_>) {
         let frontier = self.ledger.frontier;
-        let oldest = self.duplicates.as_ref().and_then(|it| it.records.front());
+        let oldest = self.index.duplicates.as_ref().and_then(|it| it.records.front());
         let first = oldest.map_or(frontier, |(offset, ..)| *offset);
         if self.ledger.marks.has_block_before(first) {
             self.write(round, LedgerChange::Unmark(first));
         }
-        let Some(duplicates) = &mut self.duplicates else { return };
+        let Some(duplicates) = &mut self.index.duplicates else { return };
         duplicates.next = frontier;
         let new_marks = std::mem::take(&mut duplicates.new_marks);
         for block in new_marks.blocks() {

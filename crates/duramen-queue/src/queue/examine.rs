@@ -2,9 +2,10 @@
 
 use duramen_types::{Offset, Timestamp};
 
+use super::CallError;
 use super::duplicates::Duplicates;
+use super::messages::Messages;
 use super::ready::Facts;
-use super::{CallError, Queue};
 use crate::error::{QueueError, ReadError};
 use crate::format::{Attachment, DeadCause, End, LedgerChange, Message, State, StoredRecord};
 use crate::partition::{Now, first_appended_since};
@@ -13,7 +14,7 @@ use crate::records::Found;
 use crate::round::{Phase, Round};
 use crate::{headers, limits};
 
-impl Queue {
+impl Messages {
     /// Examines records while `is_needed` holds, as far as the limits allow.
     pub(super) fn examine(
         &mut self,
@@ -45,6 +46,17 @@ impl Queue {
             self.write(round, LedgerChange::Frontier(next));
             self.advance_duplicate_window(round);
         }
+        Ok(())
+    }
+
+    /// Examines the start of the backlog, so that a summary counts it exactly.
+    pub(super) fn survey(&mut self, round: &mut Round<'_>) -> Result<(), CallError> {
+        let most = if self.policy.ttl_ms.is_some() {
+            limits::SURVEYED_EXPIRING_MESSAGES
+        } else {
+            limits::SURVEYED_MESSAGES
+        };
+        self.examine(round, |it, _| it.index.ready.len() + it.index.keys.blocked < most)?;
         Ok(())
     }
 
@@ -92,7 +104,7 @@ impl Queue {
                 if self.policy.looks_ahead() {
                     self.index.ready.learn(offset, Facts::of(&stored.record, &self.policy));
                 }
-                if self.duplicates.as_mut().is_some_and(|ids| ids.insert(&stored)) {
+                if self.index.duplicates.as_mut().is_some_and(|ids| ids.insert(&stored)) {
                     self.end(round, offset, End::Duplicate);
                 } else if message.state == State::Ready
                     && self.is_expired(&stored, &message, round.now)
@@ -150,7 +162,7 @@ impl Queue {
 
     /// Whether deliveries must wait, because an unread record may come first.
     pub(super) fn is_reading_ahead(&self, now: Now) -> bool {
-        self.behind_since.is_some_and(|since| now.monotonic < since + limits::READ_AHEAD_TIME)
+        self.index.behind_since.is_some_and(|since| now.monotonic < since + limits::READ_AHEAD_TIME)
     }
 
     /// Examines all records, as far as the round allows.
@@ -160,7 +172,8 @@ impl Queue {
         round.awaits_tier |= self.index.unread.is_some_and(|offset| offset < round.cold_end);
         let is_behind = self.policy.priority_max > 0
             && (self.index.unread.is_some() || self.has_backlog(round) || round.awaits_tier);
-        self.behind_since = is_behind.then(|| self.behind_since.unwrap_or(round.now.monotonic));
+        self.index.behind_since =
+            is_behind.then(|| self.index.behind_since.unwrap_or(round.now.monotonic));
         Ok(())
     }
 
@@ -170,7 +183,7 @@ impl Queue {
         let frontier = self.ledger.frontier;
         let first = frontier.saturating_sub(limits::DUPLICATE_RECORDS_MAX);
         let first = first.max(self.ledger.origin.offset).max(round.offsets.start);
-        let duplicates = match &mut self.duplicates {
+        let duplicates = match &mut self.index.duplicates {
             Some(duplicates) => duplicates,
             None => {
                 let time = round.partition.append_time(frontier)?.unwrap_or(round.now.time);
@@ -183,7 +196,7 @@ impl Queue {
                     Ok(_) => first_appended_since(round.partition, first..frontier, since)?,
                     Err(_) => return Ok(()),
                 };
-                self.duplicates.insert(Duplicates::new(window_ms, &self.policy, next))
+                self.index.duplicates.insert(Duplicates::new(window_ms, &self.policy, next))
             }
         };
         duplicates.next = duplicates.next.max(first);

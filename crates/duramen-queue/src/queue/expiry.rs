@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use duramen_types::{Offset, Timestamp};
 
-use super::Queue;
+use super::messages::Messages;
 use crate::error::ReadError;
 use crate::format::{DeadCause, End, Message, StoredRecord};
 use crate::partition::Now;
@@ -22,7 +22,7 @@ pub(super) struct Lifetime {
     is_postponed: bool,
 }
 
-impl Queue {
+impl Messages {
     fn lifetime(&self, stored: &StoredRecord) -> Lifetime {
         Lifetime {
             end: self.policy.expiry(stored),
@@ -54,7 +54,7 @@ impl Queue {
         while round.has_budget(Phase::Prepare) {
             let unexamined = self.has_backlog(round).then_some(self.ledger.frontier);
             let Some(offset) = self.index.oldest().or(unexamined) else { break };
-            let is_known = self.front.is_some_and(|(front, _)| front == offset);
+            let is_known = self.index.front.is_some_and(|(front, _)| front == offset);
             if unexamined == Some(offset) && !is_known && !round.load_or_wait(offset) {
                 break;
             }
@@ -68,7 +68,7 @@ impl Queue {
                     self.expire(round, offset, message)
                 }
                 None if is_over || lifetime.is_postponed || self.policy.is_eager() => {
-                    self.examine(round, |queue, _| queue.index.ready.is_empty())?;
+                    self.examine(round, |it, _| it.index.ready.is_empty())?;
                 }
                 _ => break,
             }
@@ -78,14 +78,14 @@ impl Queue {
 
     /// Reads a record only once, however long it is the oldest.
     fn read_front(&mut self, round: &mut Round<'_>, offset: Offset) -> Result<Lifetime, ReadError> {
-        if let Some((_, known)) = self.front.filter(|(front, _)| *front == offset) {
+        if let Some((_, known)) = self.index.front.filter(|(front, _)| *front == offset) {
             return Ok(known);
         }
         let lifetime = match self.record(round, offset)? {
             Found::Record(stored) => self.lifetime(&stored),
             Found::TooLarge | Found::Trimmed | Found::Skipped => Lifetime::default(),
         };
-        self.front = Some((offset, lifetime));
+        self.index.front = Some((offset, lifetime));
         Ok(lifetime)
     }
 
@@ -95,7 +95,7 @@ impl Queue {
             return None;
         }
         if let Some(oldest) = self.index.oldest()
-            && self.front.is_none_or(|(front, _)| front != oldest)
+            && self.index.front.is_none_or(|(front, _)| front != oldest)
         {
             if oldest < round.cold_end {
                 return Some(round.now.monotonic + limits::COLD_INTERVAL);
@@ -105,7 +105,8 @@ impl Queue {
                 return Some(round.now.monotonic);
             }
         }
-        let end = self.front.and_then(|(_, it)| it.end).filter(|end| *end >= round.now.reached);
+        let end =
+            self.index.front.and_then(|(_, it)| it.end).filter(|end| *end >= round.now.reached);
         end.map(|end| round.now.check_at(end)).into_iter().chain(self.promotion_due(round)).min()
     }
 }

@@ -16,11 +16,15 @@ impl Queue {
         round: &mut Round<'_>,
         offset: Option<Offset>,
     ) -> Result<Explanation, ReadError> {
-        let first_dead = || self.ledger.messages.first();
-        let next =
-            || self.next_to_deliver(round).or_else(|| self.first_alive()).or_else(first_dead);
+        let first_dead = || self.messages.ledger.messages.first();
+        let next = || {
+            self.messages
+                .next_to_deliver(round)
+                .or_else(|| self.messages.first_alive())
+                .or_else(first_dead)
+        };
         let Some(chosen) = offset.or_else(next) else {
-            let text = match self.ledger.origin.offset.distance_from(round.offsets.start) {
+            let text = match self.messages.ledger.origin.offset.distance_from(round.offsets.start) {
                 0 => "the queue has no messages here".to_owned(),
                 skipped => format!(
                     "the queue has no messages here; it starts after {skipped} older records, \
@@ -31,7 +35,7 @@ impl Queue {
         };
         let explanation = match offset {
             // The next record may be filtered or delayed, but it does not hold up the others.
-            None if chosen >= self.ledger.frontier => self.explain_ready(round, chosen),
+            None if chosen >= self.messages.ledger.frontier => self.explain_ready(round, chosen),
             _ => self.explain_offset(round, chosen)?,
         };
         Ok(Explanation { offset: Some(chosen), ..explanation })
@@ -42,8 +46,9 @@ impl Queue {
         round: &mut Round<'_>,
         offset: Offset,
     ) -> Result<Explanation, ReadError> {
-        let (start, end) = (self.ledger.origin.offset, round.offsets.end);
-        let has_ended = offset < self.ledger.frontier && self.message(offset).is_none();
+        let (start, end) = (self.messages.ledger.origin.offset, round.offsets.end);
+        let has_ended =
+            offset < self.messages.ledger.frontier && self.messages.message(offset).is_none();
         Ok(if offset >= end {
             Explanation::new(Reason::NotProduced, format!("the partition's next offset is {end}"))
         } else if offset < start {
@@ -57,7 +62,7 @@ impl Queue {
         } else if has_ended {
             Explanation::new(Reason::Ended(None), "the message is no longer open")
         } else {
-            match self.current_or_expected(round, offset)? {
+            match self.messages.current_or_expected(round, offset)? {
                 Ok(message) => self.explain_open(round, offset, message)?,
                 Err(end) => Explanation::ended(end),
             }
@@ -71,16 +76,16 @@ impl Queue {
         message: Message,
     ) -> Result<Explanation, ReadError> {
         let Peeked { status, time, worker, cause, error, .. } =
-            self.peeked_without_record(round, offset, message)?;
+            self.messages.peeked_without_record(round, offset, message)?;
         let when = time.map(time_text).unwrap_or_default();
         let attempt = message.failures.saturating_add(1);
-        let attempt = match self.policy.failures_max {
+        let attempt = match self.messages.policy.failures_max {
             UNLIMITED_FAILURES => format!("attempt {attempt}"),
             most => format!("attempt {attempt} of {most}"),
         };
         let error = if error.is_empty() { error } else { format!("; last error: {error}") };
         let worker = if worker.is_empty() { "a worker".into() } else { format!("worker {worker}") };
-        let blocked_by = self.index.blocker(offset, &message).map(|head| head.offset);
+        let blocked_by = self.messages.index.blocker(offset, &message).map(|head| head.offset);
         let blocked_by = blocked_by.filter(|_| matches!(status, Status::Ready | Status::Parked));
         let (reason, text) = match (status, blocked_by) {
             (Status::Leased, _) => {
@@ -118,14 +123,14 @@ impl Queue {
 
     /// Explains a message that waits for nothing of its own.
     fn explain_ready(&self, round: &Round<'_>, offset: Offset) -> Explanation {
-        let index = &self.index;
+        let index = &self.messages.index;
         let leased = index.leases.len();
-        let ahead = offset.distance_from(self.ledger.frontier);
-        if offset >= self.ledger.frontier && !self.has_room(round) {
+        let ahead = offset.distance_from(self.messages.ledger.frontier);
+        if offset >= self.messages.ledger.frontier && !self.messages.has_room(round) {
             let text = format!(
                 "the queue examines no more records: it has {} open messages ({} waiting, {} dead, \
                  {} parked, {} behind busy keys), and all queues of the partition have {}",
-                self.ledger.messages.len(),
+                self.messages.ledger.messages.len(),
                 index.waiting.len(),
                 index.dead.len(),
                 index.keys.parked,
@@ -133,12 +138,12 @@ impl Queue {
                 round.open_messages,
             );
             Explanation::new(Reason::LedgerFull, text)
-        } else if self.lease_room() == 0 {
+        } else if self.messages.lease_room() == 0 {
             let text = format!("leased messages: {leased}; raise max.in.flight to allow more");
             Explanation::new(Reason::InFlightFull, text)
-        } else if leased == 0 && self.waiters.is_empty() && self.session_waiters.is_empty() {
+        } else if leased == 0 && self.waiters.is_empty() && !self.sessions.has_calls() {
             Explanation::new(Reason::NoWorker, "no worker asks for messages: start one")
-        } else if ahead == 0 && !self.can_read(round, offset) {
+        } else if ahead == 0 && !self.messages.can_read(round, offset) {
             let text =
                 "the record is being loaded from the tier; if this lasts, run `duramen doctor`";
             Explanation::new(Reason::NotReached, text)

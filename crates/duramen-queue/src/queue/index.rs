@@ -1,4 +1,5 @@
-//! Finds open messages by their state. A new leader builds this index from the ledger alone.
+//! Finds open messages by their state. A new leader builds this index from the ledger alone, and so
+//! does a queue after a new policy or a reset.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,6 +7,8 @@ use std::time::Duration;
 
 use duramen_types::{Offset, Timestamp};
 
+use super::duplicates::Duplicates;
+use super::expiry::Lifetime;
 use super::keys::{Head, Keys, Rank, Role};
 use super::ready::Ready;
 use crate::format::{DeadCause, Message, State};
@@ -39,6 +42,12 @@ pub(super) struct Index {
     pub(super) deferred: usize,
     /// In a queue with sessions: the living messages whose key is unknown or unusable.
     pub(super) keyless: OffsetMap<()>,
+    /// The message that expires next, as far as the queue has read it.
+    pub(super) front: Option<(Offset, Lifetime)>,
+    /// Since when a priority queue has unread records.
+    pub(super) behind_since: Option<Duration>,
+    /// The recent message ids, once the queue has examined a record.
+    pub(super) duplicates: Option<Duplicates>,
 }
 
 #[derive(Clone, Debug)]

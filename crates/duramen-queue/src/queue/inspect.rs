@@ -6,6 +6,7 @@ use duramen_record::PlainRecord;
 use duramen_types::{Offset, Timestamp};
 
 use super::keys::Role;
+use super::messages::Messages;
 use super::{CallError, Queue};
 use crate::call::Peek;
 use crate::error::{QueueError, ReadError};
@@ -22,16 +23,15 @@ const WORKERS_SHOWN: usize = 100;
 
 impl Queue {
     pub(super) fn summary(&self, round: &mut Round<'_>) -> Result<Box<Summary>, ReadError> {
-        let (index, ledger) = (&self.index, &self.ledger);
+        let (index, ledger) = (&self.messages.index, &self.messages.ledger);
         let due = index.waiting.range(..(round.now.reached, Offset::ZERO)).count();
         let waiting = index.waiting.len() - due + index.deferred;
         let not_ready = waiting + index.leases.len() + index.dead.len() + index.keys.parked;
         let holders = index.leases.values().filter_map(|lease| lease.worker.as_deref());
-        let takers =
-            self.waiters.iter().filter_map(|it| Some(it.demand.as_ref()?.1.take.worker.as_str()));
+        let takers = self.waiters.workers();
         let workers: BTreeSet<_> = holders.chain(takers).filter(|name| !name.is_empty()).collect();
-        let oldest = match self.next_to_deliver(round) {
-            Some(offset) => self.append_time(round, offset)?,
+        let oldest = match self.messages.next_to_deliver(round) {
+            Some(offset) => self.messages.append_time(round, offset)?,
             None => None,
         };
         round.spend((due + index.leases.len() + index.dead.len()) / 16);
@@ -43,14 +43,16 @@ impl Queue {
             dead: index.dead.len() as u64,
             parked: index.keys.parked as u64,
             ended: ledger.totals,
-            first_offset: self.first_alive().unwrap_or(ledger.frontier),
+            first_offset: self.messages.first_alive().unwrap_or(ledger.frontier),
             oldest,
             workers: workers.into_iter().take(WORKERS_SHOWN).map(str::to_owned).collect(),
             outbox_bytes: round.outbox_bytes,
             job: ledger.job.as_deref().cloned(),
         }))
     }
+}
 
+impl Messages {
     /// The first message that lacks only a worker, or the first record that is not examined.
     pub(super) fn next_to_deliver(&self, round: &Round<'_>) -> Option<Offset> {
         let due = self.index.waiting.first().filter(|(due, _)| *due < round.now.reached);

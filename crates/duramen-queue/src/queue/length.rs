@@ -4,7 +4,7 @@
 
 use duramen_types::Offset;
 
-use super::Queue;
+use super::messages::Messages;
 use crate::call::Reply;
 use crate::error::ReadError;
 use crate::format::{DeadCause, End};
@@ -13,7 +13,7 @@ use crate::limits;
 use crate::report::Length;
 use crate::round::{Phase, Round};
 
-impl Queue {
+impl Messages {
     /// Removes the messages that would be delivered next, until the others fit.
     pub(super) fn shorten(&mut self, round: &mut Round<'_>) {
         if self.policy.overflow == Overflow::Reject || self.index.unread.is_some() {
@@ -62,8 +62,6 @@ impl Queue {
         round: &mut Round<'_>,
         before: Option<Offset>,
     ) -> Result<Reply, ReadError> {
-        self.promote_due(round);
-        self.enforce_limits(round)?;
         let Some(before) = before.map(|before| before.min(round.offsets.end)) else {
             return Ok(Reply::Purged { removed: 0, next: Some(round.offsets.end) });
         };
@@ -80,8 +78,8 @@ impl Queue {
                 }
                 // Below level 14, a cold message is copied unless it ends in the round that opens it.
                 let cold_end = round.cold_end;
-                self.examine(round, |queue, next| {
-                    next < before && (next >= cold_end || queue.index.ready.is_empty())
+                self.examine(round, |it, next| {
+                    next < before && (next >= cold_end || it.index.ready.is_empty())
                 })?;
             } else {
                 return Ok(Reply::Purged { removed, next: None });

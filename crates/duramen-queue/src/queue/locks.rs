@@ -9,16 +9,14 @@ use std::time::Duration;
 
 use duramen_env::planted::{Planted, is_planted};
 
-use super::session_waiters::Wish;
-use super::{CallError, Queue};
-use crate::call::{Reply, Ticket};
+use super::messages::Messages;
 use crate::error::QueueError;
 use crate::format::{LedgerChange, Lock, Message, Session, State};
 use crate::ledger::Ledger;
 use crate::limits;
 use crate::policy::key_hash;
 use crate::round::{Phase, Round};
-use crate::session_call::{Accept, Granted, SessionAction, SessionCall, SessionLock, SessionReply};
+use crate::session_call::{Granted, SessionLock};
 
 /// The lease of a session's message, which the end of the lock cuts short.
 pub(super) const WITH_THE_LOCK: Duration = Duration::from_millis(u32::MAX as u64);
@@ -79,59 +77,117 @@ impl Locks {
     pub(super) fn due(&self) -> Option<Duration> {
         self.by_end.first().map(|(end, _)| *end)
     }
-}
 
-impl Queue {
-    /// Returns `None` if the call waits.
-    pub(super) fn answer_session(
+    /// Returns the hashed key of a session, if the lock is valid.
+    pub(super) fn held(
+        &self,
+        round: &Round<'_>,
+        lock: &SessionLock,
+    ) -> Result<NonZeroU64, QueueError> {
+        let key = key_hash(&lock.name);
+        let is_valid = (self.by_token.get(&lock.token) == Some(&key)
+            || is_planted(Planted::AcceptOldSessionToken))
+            && !self.left(key, round.now.monotonic).is_zero();
+        is_valid.then_some(key).ok_or(QueueError::SessionLost)
+    }
+
+    /// Restarts the lock that an earlier attempt of a call has got.
+    pub(super) fn lock_again(
         &mut self,
+        messages: &mut Messages,
         round: &mut Round<'_>,
-        ticket: Ticket,
-        call: SessionCall,
-    ) -> Result<Option<Reply>, CallError> {
-        self.check_sessions(true)?;
-        let wait = call.wait();
-        let (lock, action) = match call {
-            SessionCall::Accept(accept) => {
-                let accept = Accept { token: self.locks.unused(accept.token), ..accept };
-                self.add_session_waiter(round, ticket, wait, Wish::Accept(accept));
-                return Ok(None);
-            }
-            SessionCall::List { since, skip } => {
-                return Ok(Some(Reply::Session(SessionReply::Names(
-                    self.session_names(round, since, skip)?,
-                ))));
-            }
-            SessionCall::Held(lock, action) => (lock, action),
-        };
-        let key = self.held(round, &lock);
-        Ok(match action {
-            SessionAction::Take(take, open) => {
-                self.release_lost(round, key?, &open.into_iter().collect());
-                self.add_session_waiter(round, ticket, wait, Wish::Messages(lock, Some(take)));
-                None
-            }
-            SessionAction::Watch(_) => {
-                self.add_session_waiter(round, ticket, wait, Wish::Messages(lock, None));
-                None
-            }
-            SessionAction::Renew => Some(Reply::Session(SessionReply::Granted(
-                self.start_lock(round, self.session(key?)),
-            ))),
-            SessionAction::Release => {
-                key.into_iter().for_each(|key| self.unlock(round, key, false));
-                Some(Reply::Done)
-            }
-            SessionAction::GetState => {
-                Some(Reply::Session(SessionReply::State(self.state(round, key?)?)))
-            }
-            SessionAction::SetState(state, number) => {
-                self.set_state(round, key?, state, number)?;
-                Some(Reply::Done)
-            }
+        token: u64,
+    ) -> Option<Granted> {
+        self.start_lock(messages, round, messages.session(*self.by_token.get(&token)?))
+    }
+
+    /// Returns `None` if the session is locked.
+    pub(super) fn lock(
+        &mut self,
+        messages: &mut Messages,
+        round: &mut Round<'_>,
+        name: &[u8],
+        token: u64,
+        lease: Option<Duration>,
+    ) -> Result<Option<Granted>, QueueError> {
+        let key = key_hash(name);
+        if self.contains(key) {
+            return Ok(None);
+        }
+        let is_full =
+            round.open_messages + limits::SESSION_WEIGHT > limits::PARTITION_OPEN_MESSAGES_MAX;
+        if self.ends.len() >= limits::LOCKED_SESSIONS_MAX
+            || (is_full && !messages.ledger.sessions.all.contains_key(&key))
+        {
+            return Err(QueueError::TooManySessions);
+        }
+        let lease_ms =
+            u32::try_from(lease.unwrap_or(messages.policy.lease).as_millis()).unwrap_or(u32::MAX);
+        Ok(self.start_lock(
+            messages,
+            round,
+            Session {
+                name: name.to_vec(),
+                lock: Some(Lock { token, lease_ms, written: 0 }),
+                ..messages.session(key)
+            },
+        ))
+    }
+
+    /// A renewal is committed too, because a deposed leader must not extend a lock.
+    pub(super) fn start_lock(
+        &mut self,
+        messages: &mut Messages,
+        round: &mut Round<'_>,
+        session: Session,
+    ) -> Option<Granted> {
+        let (key, lock, name) = (key_hash(&session.name), session.lock?, session.name.clone());
+        self.start(key, lock, round.now.monotonic);
+        messages.write(round, LedgerChange::Session(key, Box::new(session)));
+        Some(Granted {
+            lock: SessionLock { name, token: lock.token },
+            lease: Duration::from_millis(lock.lease_ms.into()),
+            waited: Duration::ZERO,
         })
     }
 
+    pub(super) fn expire(&mut self, messages: &mut Messages, round: &mut Round<'_>) {
+        while round.has_budget(Phase::Prepare)
+            && let Some(&(end, key)) = self.by_end.first()
+            && end <= round.now.monotonic
+        {
+            self.unlock(messages, round, key, true);
+        }
+    }
+
+    pub(super) fn unlock(
+        &mut self,
+        messages: &mut Messages,
+        round: &mut Round<'_>,
+        key: NonZeroU64,
+        is_expired: bool,
+    ) {
+        for (place, offset) in messages.index.keys.leased(key).into_iter().enumerate() {
+            let Some(message) = messages.message(offset) else { continue };
+            let message = Message { is_unanswered: true, ..message };
+            // The worker may not have reached the later messages.
+            if is_expired && place == 0 {
+                messages.fail(round, offset, message, None);
+            } else {
+                messages.set(round, offset, Message { state: State::Ready, ..message });
+            }
+        }
+        let mut session = messages.session(key);
+        if let Some(lock) = session.lock.take() {
+            self.remove(key, lock);
+            self.ended.truncate(limits::ENDED_LOCKS - 1);
+            self.ended.push_front(lock.token);
+        }
+        messages.write(round, LedgerChange::Session(key, Box::new(session)));
+    }
+}
+
+impl Messages {
     /// Checks that a call expects the kind of queue that this is.
     pub(super) fn check_sessions(&self, expects_them: bool) -> Result<(), QueueError> {
         match (self.policy.has_sessions, expects_them) {
@@ -144,97 +200,7 @@ impl Queue {
         }
     }
 
-    /// Returns the hashed key of a session, if the lock is valid.
-    pub(super) fn held(
-        &self,
-        round: &Round<'_>,
-        lock: &SessionLock,
-    ) -> Result<NonZeroU64, QueueError> {
-        let key = key_hash(&lock.name);
-        let is_valid = (self.locks.by_token.get(&lock.token) == Some(&key)
-            || is_planted(Planted::AcceptOldSessionToken))
-            && !self.locks.left(key, round.now.monotonic).is_zero();
-        is_valid.then_some(key).ok_or(QueueError::SessionLost)
-    }
-
     pub(super) fn session(&self, key: NonZeroU64) -> Session {
         self.ledger.sessions.all.get(&key).cloned().unwrap_or_default()
-    }
-
-    /// Restarts the lock that an earlier attempt of a call has got.
-    pub(super) fn lock_again(&mut self, round: &mut Round<'_>, token: u64) -> Option<Granted> {
-        self.start_lock(round, self.session(*self.locks.by_token.get(&token)?))
-    }
-
-    /// Returns `None` if the session is locked.
-    pub(super) fn lock(
-        &mut self,
-        round: &mut Round<'_>,
-        name: &[u8],
-        token: u64,
-        lease: Option<Duration>,
-    ) -> Result<Option<Granted>, QueueError> {
-        let key = key_hash(name);
-        if self.locks.contains(key) {
-            return Ok(None);
-        }
-        let is_full =
-            round.open_messages + limits::SESSION_WEIGHT > limits::PARTITION_OPEN_MESSAGES_MAX;
-        if self.locks.ends.len() >= limits::LOCKED_SESSIONS_MAX
-            || (is_full && !self.ledger.sessions.all.contains_key(&key))
-        {
-            return Err(QueueError::TooManySessions);
-        }
-        let lease_ms =
-            u32::try_from(lease.unwrap_or(self.policy.lease).as_millis()).unwrap_or(u32::MAX);
-        Ok(self.start_lock(
-            round,
-            Session {
-                name: name.to_vec(),
-                lock: Some(Lock { token, lease_ms, written: 0 }),
-                ..self.session(key)
-            },
-        ))
-    }
-
-    /// A renewal is committed too, because a deposed leader must not extend a lock.
-    fn start_lock(&mut self, round: &mut Round<'_>, session: Session) -> Option<Granted> {
-        let (key, lock, name) = (key_hash(&session.name), session.lock?, session.name.clone());
-        self.locks.start(key, lock, round.now.monotonic);
-        self.write(round, LedgerChange::Session(key, Box::new(session)));
-        Some(Granted {
-            lock: SessionLock { name, token: lock.token },
-            lease: Duration::from_millis(lock.lease_ms.into()),
-            waited: Duration::ZERO,
-        })
-    }
-
-    pub(super) fn expire_locks(&mut self, round: &mut Round<'_>) {
-        while round.has_budget(Phase::Prepare)
-            && let Some(&(end, key)) = self.locks.by_end.first()
-            && end <= round.now.monotonic
-        {
-            self.unlock(round, key, true);
-        }
-    }
-
-    fn unlock(&mut self, round: &mut Round<'_>, key: NonZeroU64, is_expired: bool) {
-        for (place, offset) in self.index.keys.leased(key).into_iter().enumerate() {
-            let Some(message) = self.message(offset) else { continue };
-            let message = Message { is_unanswered: true, ..message };
-            // The worker may not have reached the later messages.
-            if is_expired && place == 0 {
-                self.fail(round, offset, message, None);
-            } else {
-                self.set(round, offset, Message { state: State::Ready, ..message });
-            }
-        }
-        let mut session = self.session(key);
-        if let Some(lock) = session.lock.take() {
-            self.locks.remove(key, lock);
-            self.locks.ended.truncate(limits::ENDED_LOCKS - 1);
-            self.locks.ended.push_front(lock.token);
-        }
-        self.write(round, LedgerChange::Session(key, Box::new(session)));
     }
 }

@@ -3,12 +3,12 @@
 
 use duramen_types::Offset;
 
-use super::Queue;
 use super::keys::{Rank, Role};
+use super::messages::Messages;
 use crate::format::{End, Message, State};
 use crate::round::Round;
 
-impl Queue {
+impl Messages {
     /// Returns the next message of a series. It must follow `last` by offset and by priority, so that a
     /// redelivery keeps the order.
     pub(super) fn next_in_series(&self, last: Offset, message: &Message) -> Option<Offset> {

@@ -7,28 +7,29 @@ use std::time::Duration;
 
 use duramen_types::Offset;
 
+use super::CallError;
 use super::keys::Role;
-use super::locks::WITH_THE_LOCK;
+use super::locks::{Locks, WITH_THE_LOCK};
+use super::messages::Messages;
 use super::waiters::ROOM_INTERVAL;
-use super::{CallError, Queue};
 use crate::call::{DeliveryId, Reply, Take, Taken, Ticket};
 use crate::error::{QueueError, ReadError};
 use crate::format::{Attachment, DeadCause, LedgerChange, Message, State};
 use crate::limits;
 use crate::records::Found;
 use crate::round::{Phase, Round};
-use crate::session_call::{Accept, Granted, SessionLock, SessionReply};
+use crate::session_call::{Accept, Granted, SessionAction, SessionCall, SessionLock, SessionReply};
 
 #[derive(Debug)]
-pub(super) struct SessionWaiter {
-    pub(super) ticket: Ticket,
+struct SessionWaiter {
+    ticket: Ticket,
     wish: Wish,
     since: Duration,
     deadline: Duration,
 }
 
 #[derive(Debug)]
-pub(super) enum Wish {
+enum Wish {
     Accept(Accept),
     /// Without a `Take`, the call only watches.
     Messages(SessionLock, Option<Take>),
@@ -53,19 +54,87 @@ impl Wish {
     }
 }
 
-impl Queue {
-    /// Ends an earlier call of the same worker, whose reply nobody would read.
-    pub(super) fn add_session_waiter(
+/// The locks of sessions, and the calls that wait for a lock or for its messages.
+#[derive(Debug)]
+pub(super) struct Sessions {
+    pub(super) locks: Locks,
+    calls: Vec<SessionWaiter>,
+}
+
+impl Sessions {
+    pub(super) const fn new(locks: Locks) -> Self {
+        Self { locks, calls: Vec::new() }
+    }
+
+    pub(super) const fn has_calls(&self) -> bool {
+        !self.calls.is_empty()
+    }
+
+    pub(super) fn tickets(&self) -> impl Iterator<Item = Ticket> {
+        self.calls.iter().map(|it| it.ticket)
+    }
+
+    pub(super) fn withdraw(&mut self, ticket: Ticket) -> bool {
+        self.calls.extract_if(.., |it| it.ticket == ticket).count() > 0
+    }
+
+    /// Returns `None` if the call waits.
+    pub(super) fn answer(
         &mut self,
+        messages: &mut Messages,
         round: &mut Round<'_>,
         ticket: Ticket,
-        wait: Duration,
-        wish: Wish,
-    ) {
-        let earlier = self.session_waiters.extract_if(.., |it| it.wish.token() == wish.token());
+        call: SessionCall,
+    ) -> Result<Option<Reply>, CallError> {
+        messages.check_sessions(true)?;
+        let wait = call.wait();
+        let (lock, action) = match call {
+            SessionCall::Accept(accept) => {
+                let accept = Accept { token: self.locks.unused(accept.token), ..accept };
+                self.add(round, ticket, wait, Wish::Accept(accept));
+                return Ok(None);
+            }
+            SessionCall::List { since, skip } => {
+                return Ok(Some(Reply::Session(SessionReply::Names(
+                    messages.session_names(round, since, skip)?,
+                ))));
+            }
+            SessionCall::Held(lock, action) => (lock, action),
+        };
+        let key = self.locks.held(round, &lock);
+        Ok(match action {
+            SessionAction::Take(take, open) => {
+                messages.release_lost(round, key?, &open.into_iter().collect());
+                self.add(round, ticket, wait, Wish::Messages(lock, Some(take)));
+                None
+            }
+            SessionAction::Watch(_) => {
+                self.add(round, ticket, wait, Wish::Messages(lock, None));
+                None
+            }
+            SessionAction::Renew => Some(Reply::Session(SessionReply::Granted(
+                self.locks.start_lock(messages, round, messages.session(key?)),
+            ))),
+            SessionAction::Release => {
+                key.into_iter().for_each(|key| self.locks.unlock(messages, round, key, false));
+                Some(Reply::Done)
+            }
+            SessionAction::GetState => {
+                Some(Reply::Session(SessionReply::State(messages.state(round, key?)?)))
+            }
+            SessionAction::SetState(state, number) => {
+                messages.set_state(round, key?, state, number)?;
+                Some(Reply::Done)
+            }
+        })
+    }
+
+    /// Ends an earlier call of the same worker, whose reply nobody would read.
+    fn add(&mut self, round: &mut Round<'_>, ticket: Ticket, wait: Duration, wish: Wish) {
+        let earlier = self.calls.extract_if(.., |it| it.wish.token() == wish.token());
         round.draft.replies.extend(earlier.map(|it| (it.ticket, it.wish.unfulfilled())));
         let since = round.now.monotonic;
-        self.session_waiters.push(SessionWaiter {
+        self.calls.push(SessionWaiter {
             ticket,
             wish,
             since,
@@ -73,6 +142,183 @@ impl Queue {
         });
     }
 
+    pub(super) fn serve(
+        &mut self,
+        messages: &mut Messages,
+        round: &mut Round<'_>,
+    ) -> Result<(), ReadError> {
+        if self.calls.is_empty() {
+            return Ok(());
+        }
+        messages.promote_due(round);
+        messages.find_keys(round)?;
+        messages.examine(round, |it, _| {
+            it.index.ready.len() + it.index.keys.blocked < limits::SURVEYED_MESSAGES
+        })?;
+        self.fulfill_wishes(messages, round)?;
+        if !self.calls.is_empty() && messages.has_backlog(round) {
+            messages.examine(round, |_, _| true)?;
+            self.fulfill_wishes(messages, round)?;
+        }
+        let grace = if round.has_budget(Phase::Prepare) && !messages.grants_tier_grace(round) {
+            Duration::ZERO
+        } else {
+            limits::EXAMINE_GRACE
+        };
+        let now = round.now.monotonic;
+        let late = self.calls.extract_if(.., |it| now >= it.deadline.saturating_add(grace));
+        round.draft.replies.extend(late.map(|it| (it.ticket, it.wish.unfulfilled())));
+        Ok(())
+    }
+
+    fn fulfill_wishes(
+        &mut self,
+        messages: &mut Messages,
+        round: &mut Round<'_>,
+    ) -> Result<(), ReadError> {
+        messages.find_keys(round)?;
+        let mut may_have_free = true;
+        for waiter in std::mem::take(&mut self.calls) {
+            let waited = round.now.monotonic.saturating_sub(waiter.since);
+            let reply = match &waiter.wish {
+                // A message whose key is not read yet may be the first of any session.
+                _ if !round.has_budget(Phase::Deliver) || !messages.index.keyless.is_empty() => {
+                    Ok(None)
+                }
+                Wish::Accept(accept) => {
+                    self.accept(messages, round, accept, &mut may_have_free).map(|it| {
+                        Some(Reply::Session(SessionReply::Granted(Some(Granted { waited, ..it? }))))
+                    })
+                }
+                Wish::Messages(lock, take) => {
+                    self.take_of_session(messages, round, lock, take.as_ref(), waited)
+                }
+            };
+            match reply {
+                Ok(Some(reply)) => round.reply(waiter.ticket, reply),
+                Ok(None) => self.calls.push(waiter),
+                Err(CallError::Rejected(error)) => {
+                    round.draft.replies.push((waiter.ticket, Err(error)))
+                }
+                Err(CallError::Read(error)) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    fn accept(
+        &mut self,
+        messages: &mut Messages,
+        round: &mut Round<'_>,
+        accept: &Accept,
+        may_have_free: &mut bool,
+    ) -> Result<Option<Granted>, CallError> {
+        if let Some(granted) = self.locks.lock_again(messages, round, accept.token) {
+            return Ok(Some(granted));
+        }
+        if let Some(name) = &accept.name {
+            return Ok(self.locks.lock(messages, round, name, accept.token, accept.lease)?);
+        }
+        while *may_have_free
+            && round.has_budget(Phase::Deliver)
+            && let Some((offset, message)) = self.first_free(messages)
+            && messages.load_or_wait(round, offset)
+        {
+            if let Some(stored) = messages.deliverable(round, offset, message)? {
+                // A queue that had an order before has hashed keys of any length.
+                if messages.policy.key(&stored.record).is_none() {
+                    messages.set(round, offset, Message { key: None, ..message });
+                    messages.find_keys(round)?;
+                    continue;
+                }
+                return Ok(self.locks.lock(
+                    messages,
+                    round,
+                    &stored.record.key.unwrap_or_default(),
+                    accept.token,
+                    accept.lease,
+                )?);
+            }
+        }
+        *may_have_free = false;
+        Ok(None)
+    }
+
+    fn first_free(&self, messages: &Messages) -> Option<(Offset, Message)> {
+        let mut heads = messages
+            .index
+            .ready
+            .iter()
+            .filter_map(|(offset, _)| Some((offset, messages.message(offset)?)));
+        heads.find(|(_, it)| it.key.is_some_and(|key| !self.locks.contains(key)))
+    }
+
+    fn take_of_session(
+        &self,
+        messages: &mut Messages,
+        round: &mut Round<'_>,
+        lock: &SessionLock,
+        take: Option<&Take>,
+        waited: Duration,
+    ) -> Result<Option<Reply>, CallError> {
+        let key = self.locks.held(round, lock)?;
+        if messages.next_of_session(key).is_none() {
+            return Ok(None);
+        }
+        let Some(take) = take else { return Ok(Some(Reply::Available(true))) };
+        let worker = (!take.worker.is_empty()).then(|| Arc::<str>::from(take.worker.as_str()));
+        // The worker's next call must be able to list all of them.
+        let room = limits::CALL_MESSAGES_MAX.saturating_sub(messages.index.keys.leased(key).len());
+        let (mut deliveries, mut bytes) = (Vec::new(), 0);
+        while deliveries.len() < take.messages_max.max(1).min(room)
+            && round.has_budget(Phase::Deliver)
+            && let Some((offset, message)) = messages.next_of_session(key)
+            && messages.load_or_wait(round, offset)
+        {
+            let Some(stored) = messages.deliverable(round, offset, message)? else { continue };
+            bytes += stored.record.memory_bytes();
+            if deliveries.is_empty() {
+                messages.write(round, LedgerChange::Worker(take.worker.clone()));
+            } else if bytes > take.bytes_max.min(limits::REPLY_BYTES_MAX) {
+                break;
+            }
+            deliveries.push(messages.deliver(
+                round,
+                message,
+                stored.record,
+                WITH_THE_LOCK,
+                worker.clone(),
+            ));
+        }
+        let lease = self.locks.left(key, round.now.monotonic);
+        Ok((!deliveries.is_empty()).then_some(Reply::Taken(Taken {
+            deliveries,
+            lease,
+            waited,
+            is_suspect: false,
+        })))
+    }
+
+    /// Returns the time at which the sessions need the next round.
+    pub(super) fn due(&self, messages: &Messages, round: &Round<'_>) -> Option<Duration> {
+        let Some(deadline) = self.calls.iter().map(|it| it.deadline).min() else {
+            return self.locks.due();
+        };
+        let more_room = (messages.ledger.frontier < round.offsets.end)
+            .then_some(round.now.monotonic + ROOM_INTERVAL);
+        [
+            Some(deadline).filter(|_| !round.awaits_tier),
+            self.locks.due(),
+            messages.promotion_due(round),
+            more_room,
+        ]
+        .into_iter()
+        .flatten()
+        .min()
+    }
+}
+
+impl Messages {
     /// Takes back the deliveries that have not reached the holder of their session.
     pub(super) fn release_lost(
         &mut self,
@@ -93,37 +339,6 @@ impl Queue {
                 );
             }
         }
-    }
-
-    pub(super) fn serve_sessions(&mut self, round: &mut Round<'_>) -> Result<(), ReadError> {
-        let Err(needs_session) = self.check_sessions(false) else { return Ok(()) };
-        round
-            .draft
-            .replies
-            .extend(self.waiters.drain(..).map(|it| (it.ticket, Err(needs_session.clone()))));
-        if self.session_waiters.is_empty() {
-            return Ok(());
-        }
-        self.promote_due(round);
-        self.find_keys(round)?;
-        self.examine(round, |queue, _| {
-            queue.index.ready.len() + queue.index.keys.blocked < limits::SURVEYED_MESSAGES
-        })?;
-        self.fulfill_wishes(round)?;
-        if !self.session_waiters.is_empty() && self.has_backlog(round) {
-            self.examine(round, |_, _| true)?;
-            self.fulfill_wishes(round)?;
-        }
-        let grace = if round.has_budget(Phase::Prepare) && !self.grants_tier_grace(round) {
-            Duration::ZERO
-        } else {
-            limits::EXAMINE_GRACE
-        };
-        let now = round.now.monotonic;
-        let late =
-            self.session_waiters.extract_if(.., |it| now >= it.deadline.saturating_add(grace));
-        round.draft.replies.extend(late.map(|it| (it.ticket, it.wish.unfulfilled())));
-        Ok(())
     }
 
     /// Reads the keys of the messages from before the queue had sessions. One without a key dies.
@@ -149,77 +364,6 @@ impl Queue {
         Ok(())
     }
 
-    fn fulfill_wishes(&mut self, round: &mut Round<'_>) -> Result<(), ReadError> {
-        self.find_keys(round)?;
-        let mut may_have_free = true;
-        for waiter in std::mem::take(&mut self.session_waiters) {
-            let waited = round.now.monotonic.saturating_sub(waiter.since);
-            let reply = match &waiter.wish {
-                // A message whose key is not read yet may be the first of any session.
-                _ if !round.has_budget(Phase::Deliver) || !self.index.keyless.is_empty() => {
-                    Ok(None)
-                }
-                Wish::Accept(accept) => self.accept(round, accept, &mut may_have_free).map(|it| {
-                    Some(Reply::Session(SessionReply::Granted(Some(Granted { waited, ..it? }))))
-                }),
-                Wish::Messages(lock, take) => {
-                    self.take_of_session(round, lock, take.as_ref(), waited)
-                }
-            };
-            match reply {
-                Ok(Some(reply)) => round.reply(waiter.ticket, reply),
-                Ok(None) => self.session_waiters.push(waiter),
-                Err(CallError::Rejected(error)) => {
-                    round.draft.replies.push((waiter.ticket, Err(error)))
-                }
-                Err(CallError::Read(error)) => return Err(error),
-            }
-        }
-        Ok(())
-    }
-
-    fn accept(
-        &mut self,
-        round: &mut Round<'_>,
-        accept: &Accept,
-        may_have_free: &mut bool,
-    ) -> Result<Option<Granted>, CallError> {
-        if let Some(granted) = self.lock_again(round, accept.token) {
-            return Ok(Some(granted));
-        }
-        if let Some(name) = &accept.name {
-            return Ok(self.lock(round, name, accept.token, accept.lease)?);
-        }
-        while *may_have_free
-            && round.has_budget(Phase::Deliver)
-            && let Some((offset, message)) = self.first_free()
-            && self.load_or_wait(round, offset)
-        {
-            if let Some(stored) = self.deliverable(round, offset, message)? {
-                // A queue that had an order before has hashed keys of any length.
-                if self.policy.key(&stored.record).is_none() {
-                    self.set(round, offset, Message { key: None, ..message });
-                    self.find_keys(round)?;
-                    continue;
-                }
-                return Ok(self.lock(
-                    round,
-                    &stored.record.key.unwrap_or_default(),
-                    accept.token,
-                    accept.lease,
-                )?);
-            }
-        }
-        *may_have_free = false;
-        Ok(None)
-    }
-
-    fn first_free(&self) -> Option<(Offset, Message)> {
-        let mut heads =
-            self.index.ready.iter().filter_map(|(offset, _)| Some((offset, self.message(offset)?)));
-        heads.find(|(_, it)| it.key.is_some_and(|key| !self.locks.contains(key)))
-    }
-
     fn next_of_session(&self, key: NonZeroU64) -> Option<(Offset, Message)> {
         let next = self
             .index
@@ -227,68 +371,5 @@ impl Queue {
             .first_unleased(key)
             .filter(|it| it.role == Role::Ready && self.lease_room() > 0)?;
         Some((next.offset, self.message(next.offset)?))
-    }
-
-    fn take_of_session(
-        &mut self,
-        round: &mut Round<'_>,
-        lock: &SessionLock,
-        take: Option<&Take>,
-        waited: Duration,
-    ) -> Result<Option<Reply>, CallError> {
-        let key = self.held(round, lock)?;
-        if self.next_of_session(key).is_none() {
-            return Ok(None);
-        }
-        let Some(take) = take else { return Ok(Some(Reply::Available(true))) };
-        let worker = (!take.worker.is_empty()).then(|| Arc::<str>::from(take.worker.as_str()));
-        // The worker's next call must be able to list all of them.
-        let room = limits::CALL_MESSAGES_MAX.saturating_sub(self.index.keys.leased(key).len());
-        let (mut deliveries, mut bytes) = (Vec::new(), 0);
-        while deliveries.len() < take.messages_max.max(1).min(room)
-            && round.has_budget(Phase::Deliver)
-            && let Some((offset, message)) = self.next_of_session(key)
-            && self.load_or_wait(round, offset)
-        {
-            let Some(stored) = self.deliverable(round, offset, message)? else { continue };
-            bytes += stored.record.memory_bytes();
-            if deliveries.is_empty() {
-                self.write(round, LedgerChange::Worker(take.worker.clone()));
-            } else if bytes > take.bytes_max.min(limits::REPLY_BYTES_MAX) {
-                break;
-            }
-            deliveries.push(self.deliver(
-                round,
-                message,
-                stored.record,
-                WITH_THE_LOCK,
-                worker.clone(),
-            ));
-        }
-        let lease = self.locks.left(key, round.now.monotonic);
-        Ok((!deliveries.is_empty()).then_some(Reply::Taken(Taken {
-            deliveries,
-            lease,
-            waited,
-            is_suspect: false,
-        })))
-    }
-
-    /// Returns the time at which the sessions need the next round.
-    pub(super) fn sessions_due(&self, round: &Round<'_>) -> Option<Duration> {
-        let Some(deadline) = self.session_waiters.iter().map(|it| it.deadline).min() else {
-            return self.locks.due();
-        };
-        let more_room = (self.ledger.frontier < round.offsets.end)
-            .then_some(round.now.monotonic + ROOM_INTERVAL);
-        [
-            Some(deadline).filter(|_| !round.awaits_tier),
-            self.locks.due(),
-            self.promotion_due(round),
-            more_room,
-        ]
-        .into_iter()
-        .flatten()
-        .min()
     }
 }

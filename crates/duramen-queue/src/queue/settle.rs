@@ -6,8 +6,8 @@ use duramen_env::planted::{Planted, is_planted};
 use duramen_record::PlainRecord;
 use duramen_types::{Offset, TopicPartition};
 
-use super::Queue;
 use super::keys::Rank;
+use super::messages::Messages;
 use crate::call::{DeliveryId, Outcome, Output, Settled, Settlement, Ticket, WorkerReply};
 use crate::error::ReadError;
 use crate::format::{Attachment, DeadCause, End, Message, State, WorkerId};
@@ -19,7 +19,7 @@ use crate::{headers, limits};
 /// The longest `correlation-id` that is copied to a reply, as in AMQP.
 const CORRELATION_ID_BYTES: usize = 255;
 
-impl Queue {
+impl Messages {
     pub(super) fn settle(
         &mut self,
         round: &mut Round<'_>,

@@ -1,13 +1,13 @@
 //! Skips the messages before a start. Unlike a reset, this replays nothing and keeps later leases.
 
-use super::Queue;
+use super::messages::Messages;
 use crate::call::Reply;
 use crate::error::ReadError;
 use crate::format::{End, LedgerChange};
 use crate::policy::Start;
 use crate::round::{Phase, Round};
 
-impl Queue {
+impl Messages {
     pub(super) fn skip(&mut self, round: &mut Round<'_>, to: Start) -> Result<Reply, ReadError> {
         let to = round.resolve(to)?;
         let mut removed = to.distance_from(self.ledger.frontier);

@@ -5,7 +5,8 @@ use std::num::NonZeroU64;
 use bytes::Bytes;
 use duramen_types::{LedgerEntry, Timestamp};
 
-use super::{CallError, Queue};
+use super::CallError;
+use super::messages::Messages;
 use crate::error::{QueueError, ReadError};
 use crate::format::{Attachment, AttachmentKind, LedgerChange};
 use crate::limits;
@@ -13,7 +14,7 @@ use crate::records::Found;
 use crate::round::{Phase, Round};
 use crate::sessions::slot;
 
-impl Queue {
+impl Messages {
     pub(super) fn state(
         &self,
         round: &mut Round<'_>,

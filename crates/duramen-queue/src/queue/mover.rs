@@ -1,0 +1,213 @@
+//! Passes dead letters on: copies them to their topic, and runs the jobs that redrive, move or drop them.
+//!
+//! A job's position changes in the same entry as its messages, so a new leader repeats nothing.
+
+use std::time::Duration;
+
+use duramen_types::{Offset, Timestamp};
+
+use super::dead::is_selected;
+use super::messages::Messages;
+use crate::call::Ticket;
+use crate::error::{QueueError, ReadError};
+use crate::filter::Filter;
+use crate::format::{End, Job, JobAction, JobState, LedgerChange, Message, State};
+use crate::headers;
+use crate::partition::Sponsor;
+use crate::records::Found;
+use crate::round::{Phase, Round};
+
+/// A job with a rate processes its messages in steps of at least this length.
+const JOB_STEP: Duration = Duration::from_millis(20);
+
+/// A job that was delayed catches up on at most this much time.
+const JOB_CATCH_UP: Duration = Duration::from_millis(250);
+
+/// A copy that must wait asks again after this time, because quotas and permissions can change.
+const COPY_RETRY: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(super) struct Mover {
+    /// When the job may process its next message.
+    job_due: Duration,
+    /// When the next dead letter may be copied.
+    copy_due: Duration,
+}
+
+impl Mover {
+    pub(super) const fn new(now: Duration) -> Self {
+        Self { job_due: now, copy_due: now }
+    }
+
+    /// Adds copies of new dead letters to the outbox. They usually stay in the ledger. While
+    /// the owner of the setting lacks the permission or exceeds its quota, the copies wait.
+    pub(super) fn copy_dead_letters(
+        &mut self,
+        messages: &mut Messages,
+        round: &mut Round<'_>,
+    ) -> Result<(), ReadError> {
+        while round.has_budget(Phase::Prepare)
+            && round.has_outbox_room()
+            && self.copy_due <= round.now.monotonic
+            && let Some(&offset) = messages.index.uncopied.first()
+            && let Some(message) = messages.message(offset)
+            && let State::Dead { cause, at, .. } = message.state
+        {
+            let (topic, sponsor) = (
+                messages.policy.dead_letter_topic.as_deref(),
+                Sponsor::Owner(&messages.policy.queue),
+            );
+            let delay =
+                topic.map(|it| round.partition.copy_delay(sponsor, it).unwrap_or(COPY_RETRY));
+            if let Some(delay) = delay.filter(|delay| !delay.is_zero()) {
+                self.copy_due = round.now.monotonic + delay.min(COPY_RETRY);
+                break;
+            }
+            if topic.is_some() && !messages.can_read(round, offset) {
+                break;
+            }
+            if let Some(topic) = topic.and_then(|name| round.partition.destination(name))
+                && let Found::Record(mut copy) = messages.record(round, offset)?
+            {
+                let (source, partition) = round.partition.name();
+                let source = format!("{} {source}/{partition}/{offset}", messages.policy.queue);
+
+                copy.record.headers.retain(|(name, _)| !headers::TIMING.contains(&name.as_str()));
+                copy.record.set_header(headers::DEAD_SOURCE, source);
+                copy.record.set_header(headers::DEAD_CAUSE, cause.name());
+                copy.record.set_header(headers::DEAD_ERROR, messages.error_text(round, offset)?);
+                if let Some(subscription) = &messages.policy.subscription {
+                    headers::add_pubsub_source(&mut copy.record, subscription, message.failures);
+                }
+                round.partition.charge_copy(sponsor, copy.record.memory_bytes());
+                round.output_to_topic(topic, copy.record);
+                if messages.policy.moves_dead_letters {
+                    messages.end(round, offset, End::Moved);
+                    continue;
+                }
+            }
+            let state = State::Dead { cause, at, needs_copy: false };
+            messages.set(round, offset, Message { state, ..message });
+        }
+        Ok(())
+    }
+
+    /// Returns the time at which the dead letters need the next round.
+    pub(super) fn due(&self, messages: &Messages, round: &Round<'_>) -> Option<Duration> {
+        let soon = round.now.monotonic + JOB_STEP;
+        let expiry = messages.next_expiry().map(|(time, _)| round.now.check_at(time));
+        let copies = (!messages.index.uncopied.is_empty()).then_some(self.copy_due.max(soon));
+        let job = messages.running_job().map(|_| self.job_due.max(soon));
+        [expiry, copies, job].into_iter().flatten().min()
+    }
+
+    pub(super) fn start_job(
+        &mut self,
+        messages: &mut Messages,
+        round: &mut Round<'_>,
+        ticket: Ticket,
+        mut job: Box<Job>,
+    ) -> Result<(), QueueError> {
+        Filter::parse(&job.selection.filter)?;
+        if messages.ledger.job.as_ref().is_some_and(|last| last.id == job.id) {
+            return Ok(());
+        }
+        if messages.running_job().is_some() {
+            return Err(QueueError::JobRunning);
+        }
+        let newest = messages.index.dead.last().map_or(Timestamp::MIN, |(at, _)| *at);
+        job.started_at = round.now.time.max(newest);
+        self.job_due = round.now.monotonic;
+        round.partition.sponsor_job(messages.id, ticket);
+        messages.write(round, LedgerChange::Job(job));
+        Ok(())
+    }
+
+    pub(super) fn run_job(
+        &mut self,
+        messages: &mut Messages,
+        round: &mut Round<'_>,
+    ) -> Result<(), ReadError> {
+        let now = round.now.monotonic;
+        let job = messages.running_job().filter(|_| self.job_due <= now);
+        let Some(mut job) = job.cloned() else { return Ok(()) };
+        let filter = Filter::parse(&job.selection.filter).map_err(ReadError::new)?;
+        self.job_due = self.job_due.max(now.saturating_sub(JOB_CATCH_UP));
+        while job.state == JobState::Running && round.has_budget(Phase::Prepare) {
+            let next =
+                messages.next_dead_letter(&job.selection).filter(|_| job.processed < job.total);
+            let Some((offset, message)) = next else {
+                job.state = JobState::Finished;
+                break;
+            };
+            let needs_outbox = matches!(job.action, JobAction::MoveTo(_));
+            if self.job_due > now || (needs_outbox && !round.has_outbox_room()) {
+                break;
+            }
+            if let JobAction::MoveTo(topic) = &job.action {
+                let Some(delay) = round.partition.copy_delay(Sponsor::Job(messages.id), topic)
+                else {
+                    job.state = JobState::Stopped;
+                    break;
+                };
+                if !delay.is_zero() {
+                    self.job_due = now + delay.min(COPY_RETRY);
+                    break;
+                }
+            }
+            let needs_record = needs_outbox || !filter.matches_all();
+            if needs_record && !messages.can_read(round, offset) {
+                break;
+            }
+            if messages.matches(round, offset, &filter)?
+                && matches!(message.state, State::Dead { at, .. } if at <= job.started_at)
+                && is_selected(&job.selection, &message)
+            {
+                self.process(messages, round, &mut job, offset, message)?;
+            }
+            job.selection.offsets.start = offset.next();
+        }
+        if messages.running_job() != Some(&job) {
+            messages.write(round, LedgerChange::Job(Box::new(job)));
+        }
+        Ok(())
+    }
+
+    /// Applies a job's action to one dead letter.
+    fn process(
+        &mut self,
+        messages: &mut Messages,
+        round: &mut Round<'_>,
+        job: &mut Job,
+        offset: Offset,
+        message: Message,
+    ) -> Result<(), ReadError> {
+        match &job.action {
+            JobAction::Drop => messages.end(round, offset, End::Dropped),
+            JobAction::Redrive => {
+                let Message { deliveries, key, .. } = message;
+                let redrives = message.redrives.saturating_add(1);
+                messages.set(
+                    round,
+                    offset,
+                    Message { deliveries, redrives, key, ..Message::default() },
+                );
+            }
+            JobAction::MoveTo(topic) => {
+                let Some(topic) = round.partition.destination(topic) else {
+                    job.state = JobState::Stopped;
+                    return Ok(());
+                };
+                let Found::Record(stored) = messages.record(round, offset)? else { return Ok(()) };
+                round
+                    .partition
+                    .charge_copy(Sponsor::Job(messages.id), stored.record.memory_bytes());
+                round.output_to_topic(topic, stored.record);
+                messages.end(round, offset, End::Moved);
+            }
+        }
+        job.processed += 1;
+        self.job_due = self.job_due.saturating_add(Duration::from_micros(job.interval_us));
+        Ok(())
+    }
+}
