@@ -51,6 +51,8 @@ pub(crate) enum LedgerChange {
     Mark(MarkBlock),
     /// Removes the blocks whose marks are all before this offset. Needs feature level 14.
     Unmark(Offset),
+    /// Names the user for whom jobs write; empty for none. Needs feature level 14.
+    Sponsor(Bytes),
 }
 
 /// Marks some of the 64 offsets from `64 * number` on. The lowest bit is the first offset.

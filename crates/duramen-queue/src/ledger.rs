@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use duramen_types::{LedgerEntry, Offset};
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +26,8 @@ pub(crate) struct Ledger {
     pub(crate) totals: Totals,
     /// The latest job, even if it has ended.
     pub(crate) job: Option<Box<Job>>,
+    /// The user who has started the latest job that writes to a topic.
+    pub(crate) sponsor: Bytes,
     /// The last active worker, if the queue has only one at a time.
     pub(crate) active: Option<WorkerId>,
     /// The deferred messages, also while they are leased.
@@ -50,6 +53,7 @@ impl Ledger {
                     frontier: origin.offset,
                     totals,
                     active: self.active,
+                    sponsor: std::mem::take(&mut self.sponsor),
                     sessions: std::mem::take(&mut self.sessions),
                     ..Self::default()
                 };
@@ -79,6 +83,7 @@ impl Ledger {
             LedgerChange::Mark(block) => self.marks.add(*block),
             LedgerChange::Unmark(offset) => self.marks.remove_blocks_before(*offset),
             LedgerChange::Job(job) => self.job = Some(job.clone()),
+            LedgerChange::Sponsor(user) => self.sponsor = user.clone(),
             LedgerChange::Session(key, session) => self.sessions.replace(*key, session),
             LedgerChange::Attached(slot, AttachmentKind::State, place) => {
                 self.sessions.attach(*slot, *place)
@@ -117,6 +122,7 @@ impl Ledger {
             .into_iter()
             .chain(totals.map(|(end, count)| LedgerChange::Count(end, count)))
             .chain(self.job.clone().map(LedgerChange::Job))
+            .chain((!self.sponsor.is_empty()).then(|| LedgerChange::Sponsor(self.sponsor.clone())))
             .chain(self.active.map(LedgerChange::Active))
             .chain(recalled.map(move |at| LedgerChange::Set(Run::one(at), deferred)))
             .chain(messages.map(|(at, message)| LedgerChange::Set(Run::one(at), *message)))

@@ -160,7 +160,9 @@ impl Partition for Log {
         None
     }
 
-    fn sponsor_job(&self, _: LedgerId, _: Ticket) {}
+    fn user_of(&self, _: Ticket) -> Bytes {
+        Bytes::new()
+    }
 
     fn copy_delay(&self, _: Sponsor<'_>, _: &str) -> Option<Duration> {
         None

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use duramen_record::{PlainRecord, partition_for_key};
 use duramen_types::{
-    FeatureLevel, LedgerEntry, LedgerId, Offset, PartitionId, Timestamp, TopicId, TopicPartition,
+    FeatureLevel, LedgerEntry, Offset, PartitionId, Timestamp, TopicId, TopicPartition,
 };
 
 use crate::call::Ticket;
@@ -80,8 +80,8 @@ pub trait Partition {
     /// Finds a topic that can receive outputs.
     fn destination(&self, topic: &str) -> Option<Destination>;
 
-    /// Makes the caller of a call the sponsor of the job that the call has started.
-    fn sponsor_job(&self, ledger: LedgerId, ticket: Ticket);
+    /// Returns the user of a call that starts a job, in its stored form; empty without a login.
+    fn user_of(&self, ticket: Ticket) -> Bytes;
 
     /// Returns how long the next copy of a dead letter must wait for its sponsor's quota or for disk
     /// space, or `None` if the sponsor may not write to the topic.
@@ -96,8 +96,8 @@ pub trait Partition {
 pub enum Sponsor<'a> {
     /// The owner of the setting `dead.letters` of the queue with this name.
     Owner(&'a str),
-    /// The user who has started the running job of a ledger.
-    Job(LedgerId),
+    /// The name of a queue, and the [user](Partition::user_of) who has started its running job.
+    Job(&'a str, &'a [u8]),
 }
 
 /// The record batches of one log entry.

@@ -72,11 +72,11 @@ impl Queue {
     pub(crate) fn new(id: LedgerId, ledger: Ledger, policy: &Arc<Policy>, now: Now) -> Self {
         Self {
             sessions: Sessions::new(Locks::of(&ledger, now.monotonic)),
+            mover: Mover::new(ledger.sponsor.clone(), now.monotonic),
             messages: Messages::new(id, ledger, policy, now),
             timer: None,
             waiters: Waiters::default(),
             claims: Claims::default(),
-            mover: Mover::new(now.monotonic),
         }
     }
 

@@ -115,6 +115,7 @@ impl Round<'_> {
     pub(crate) fn write(&mut self, change: Change) {
         self.spend(match &change {
             Change::Ledger(_, LedgerChange::Worker(name)) => 1 + name.len() / 64,
+            Change::Ledger(_, LedgerChange::Sponsor(user)) => 1 + user.len() / 64,
             Change::Ledger(_, LedgerChange::Job(job)) => 8 + job.selection.filter.len() / 64,
             Change::Ledger(_, LedgerChange::Session(_, it)) => 1 + it.name.len() / 64,
             _ => 1,

@@ -126,7 +126,6 @@ impl Queues {
             started: Instant::now(),
             workers: Mutex::default(),
             is_full: Arc::clone(&WriteQueue::of(&handle).is_queue_full),
-            job_sponsors: Mutex::default(),
         });
         let (calls, received) = mpsc::channel(limits::DISPATCHER_CALLS_MAX);
         let task = local.env.tasks.critical("queues", Actor::new(view, term, received).run());

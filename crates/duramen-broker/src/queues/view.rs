@@ -8,7 +8,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use duramen_auth::QuotaKind;
+use duramen_auth::{Owner, QuotaKind};
 use duramen_env::panics::lock;
 use duramen_log::LogError;
 use duramen_metadata::{Queue, dead_topic};
@@ -48,8 +48,6 @@ pub(super) struct View {
     pub(super) started: Instant,
     /// The callers of the unanswered calls that settle messages or start jobs.
     pub(super) workers: Mutex<BTreeMap<Ticket, Caller>>,
-    /// The users who have started the latest jobs. A new leader does not know them.
-    pub(super) job_sponsors: Mutex<BTreeMap<LedgerId, Option<Caller>>>,
 }
 
 /// The definitions that a dispatcher has, and the metadata that they were parsed from.
@@ -91,7 +89,6 @@ impl View {
             return Ok(false);
         }
         policies.retain(|id, _| queues.contains_key(id));
-        lock(&self.job_sponsors).retain(|id, _| queues.contains_key(id));
         for (id, queue) in queues.iter().filter(|(id, it)| parsed.queues.get(id) != Some(it)) {
             let mut policy = Policy::parse(&queue.name, &queue.settings)?;
             let topic = self.local.metadata().state().topic_by_id(self.id.topic).cloned();
@@ -116,7 +113,7 @@ impl View {
             Sponsor::Owner(name) => {
                 self.queue(name)?.owners.dead_topic.as_ref().map(Caller::of_owner)
             }
-            Sponsor::Job(ledger) => lock(&self.job_sponsors).get(&ledger)?.clone(),
+            Sponsor::Job(_, user) => Some(Caller::of_owner(&Owner::decode(user).ok()?)),
         }
     }
 
@@ -206,10 +203,10 @@ impl Partition for View {
         state.topic(topic).filter(|topic| !topic.is_reserved()).map(|topic| destination(topic))
     }
 
-    fn sponsor_job(&self, ledger: LedgerId, ticket: Ticket) {
+    fn user_of(&self, ticket: Ticket) -> Bytes {
         // A job may outlast the token of its caller.
         let owner = lock(&self.workers).get(&ticket).and_then(Caller::as_owner);
-        lock(&self.job_sponsors).insert(ledger, owner.as_ref().map(Caller::of_owner));
+        owner.as_ref().map(Owner::encode).unwrap_or_default().into()
     }
 
     fn copy_delay(&self, sponsor: Sponsor<'_>, topic: &str) -> Option<Duration> {
@@ -226,6 +223,9 @@ impl Partition for View {
             return Some(Duration::ZERO);
         };
         guard.authorize(&caller, Operation::Write, Resource::Topic(topic)).ok()?;
+        if let Sponsor::Job(queue, _) = sponsor {
+            guard.authorize(&caller, Operation::Read, Resource::Queue(queue)).ok()?;
+        }
         Some(guard.charge(&caller, QuotaKind::ProduceBytes, 0).saturating_sub(limits::COPY_DEBT))
     }
 

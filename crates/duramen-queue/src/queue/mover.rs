@@ -4,7 +4,8 @@
 
 use std::time::Duration;
 
-use duramen_types::{Offset, Timestamp};
+use bytes::Bytes;
+use duramen_types::{FeatureLevel, Offset, Timestamp};
 
 use super::dead::is_selected;
 use super::messages::Messages;
@@ -32,11 +33,13 @@ pub(super) struct Mover {
     job_due: Duration,
     /// When the next dead letter may be copied.
     copy_due: Duration,
+    /// The user of the job. Below feature level 14, the ledger lacks it.
+    sponsor: Bytes,
 }
 
 impl Mover {
-    pub(super) const fn new(now: Duration) -> Self {
-        Self { job_due: now, copy_due: now }
+    pub(super) const fn new(sponsor: Bytes, now: Duration) -> Self {
+        Self { job_due: now, copy_due: now, sponsor }
     }
 
     /// Adds copies of new dead letters to the outbox. They usually stay in the ledger. While
@@ -118,7 +121,14 @@ impl Mover {
         let newest = messages.index.dead.last().map_or(Timestamp::MIN, |(at, _)| *at);
         job.started_at = round.now.time.max(newest);
         self.job_due = round.now.monotonic;
-        round.partition.sponsor_job(messages.id, ticket);
+        if !matches!(job.action, JobAction::Redrive | JobAction::Drop) {
+            self.sponsor = round.partition.user_of(ticket);
+            if self.sponsor != messages.ledger.sponsor
+                && round.partition.level() >= FeatureLevel::FOURTEEN
+            {
+                messages.write(round, LedgerChange::Sponsor(self.sponsor.clone()));
+            }
+        }
         messages.write(round, LedgerChange::Job(job));
         Ok(())
     }
@@ -145,7 +155,9 @@ impl Mover {
                 break;
             }
             if let JobAction::MoveTo(topic) = &job.action {
-                let Some(delay) = round.partition.copy_delay(Sponsor::Job(messages.id), topic)
+                let Some(delay) = round
+                    .partition
+                    .copy_delay(Sponsor::Job(&messages.policy.queue, &self.sponsor), topic)
                 else {
                     job.state = JobState::Stopped;
                     break;
@@ -199,9 +211,10 @@ impl Mover {
                     return Ok(());
                 };
                 let Found::Record(stored) = messages.record(round, offset)? else { return Ok(()) };
-                round
-                    .partition
-                    .charge_copy(Sponsor::Job(messages.id), stored.record.memory_bytes());
+                round.partition.charge_copy(
+                    Sponsor::Job(&messages.policy.queue, &self.sponsor),
+                    stored.record.memory_bytes(),
+                );
                 round.output_to_topic(topic, stored.record);
                 messages.end(round, offset, End::Moved);
             }

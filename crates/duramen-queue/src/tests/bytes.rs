@@ -78,6 +78,7 @@ fn changes() -> Vec<(Change, String)> {
         (L::Attached(at(9), AttachmentKind::State, place), "08 09 02 08ac02"),
         (L::Mark(MarkBlock::of(at(130))), "0b 02 04"),
         (L::Unmark(at(5)), "0c 05"),
+        (L::Sponsor("u".into()), "0d 01 75"),
     ];
     let route = [
         (RouteChange::Delete, "05"),

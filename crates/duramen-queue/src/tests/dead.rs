@@ -192,3 +192,14 @@ fn message_that_fails_forever_lets_others_pass() {
     let mut queue = Harness::new("retry=none; max.deliveries=unlimited", &["poison", "a"]);
     assert_eq!([(); 4].map(|()| queue.work(1, retry(""))[0]), [0, 0, 0, 1]);
 }
+
+#[test]
+fn new_leader_moves_dead_letters_as_the_user_of_the_job() {
+    let mut queue = dead_letters("", &["a", "b"]);
+    queue.log.user = "ann";
+    queue.start(Job { interval_us: 1_000_000, ..job(1, JobAction::MoveTo("out".into())) });
+    assert_eq!(progress(&mut queue), (JobState::Running, 1));
+    queue.change_leader();
+    queue.advance(2_000);
+    assert_eq!(progress(&mut queue), (JobState::Finished, 2));
+}

@@ -19,6 +19,8 @@ pub(super) const OUT: TopicPartition =
 
 #[derive(Default)]
 pub(super) struct Log {
+    /// The user who starts all jobs.
+    pub(super) user: &'static str,
     pub(super) offsets: Range<Offset>,
     pub(super) entries: BTreeMap<LedgerEntry, (Bytes, Timestamp)>,
     batches: BTreeMap<Offset, StoredBatches>,
@@ -161,9 +163,14 @@ impl Partition for Log {
         (topic == "out").then_some(Destination { topic: OUT.topic, partitions: 1 })
     }
 
-    fn sponsor_job(&self, _: LedgerId, _: Ticket) {}
+    fn user_of(&self, _: Ticket) -> Bytes {
+        self.user.into()
+    }
 
-    fn copy_delay(&self, _: Sponsor<'_>, _: &str) -> Option<Duration> {
+    fn copy_delay(&self, sponsor: Sponsor<'_>, _: &str) -> Option<Duration> {
+        if let Sponsor::Job(_, user) = sponsor {
+            assert_eq!(user, self.user.as_bytes(), "the job has lost its user");
+        }
         let delay = if self.copies_left.get() == Some(0) { Duration::MAX } else { Duration::ZERO };
         (!self.denies_copies).then_some(delay)
     }
