@@ -457,3 +457,37 @@ def test_policies_and_encryption_are_read_back_and_doctor_lists_them(sqs, cluste
     assert json.loads(dead.attributes()["Policy"]) == {"Id": "p", "Statement": [statement]}
     dead.remove_permission(Label="a")
     assert "Policy" not in dead.attributes()
+
+
+def test_move_task_survives_its_node():
+    cluster = Cluster(3)
+    try:
+        sqs = connect(cluster.nodes[1]["sqs"])
+        dead, target = Queue(sqs), Queue(sqs)
+        for first in range(0, 100, 10):
+            dead.send_message_batch(Entries=[{"Id": str(it), "MessageBody": str(it)} for it in range(first, first + 10)])
+        (partition,) = json.loads(run(cluster, f"topic describe {dead.name} --json"))["partitions"]
+        at_leader = connect(cluster.nodes[partition["leader"]]["sqs"])
+        at_leader.start_message_move_task(SourceArn=dead.arn, DestinationArn=target.arn, MaxNumberOfMessagesPerSecond=10)
+        dead.sqs = target.sqs = connect(kill_leader(cluster, dead.name)["sqs"])
+        assert last_task(dead)["Status"] == "RUNNING"
+        task = ended_task(dead)
+        assert (task["Status"], task["ApproximateNumberOfMessagesMoved"], dead.counts()) == ("COMPLETED", 100, [0, 0, 0])
+        assert (bodies(target.take(100)), target.poll()) == ([str(it) for it in range(100)], [])
+    finally:
+        cluster.stop()
+
+
+def test_move_task_distrusts_a_source_that_a_producer_has_named(sqs, cluster):
+    dead, other = Queue(sqs), Queue(sqs)
+    produce(cluster, dead.name, b"forged", headers={"dead-source": f"{other.name} {other.name}/0/0"})
+    sqs.start_message_move_task(SourceArn=dead.arn)
+    assert (ended_task(dead)["Status"], dead.counts(), other.counts()) == ("FAILED", [1, 0, 0], [0, 0, 0])
+
+
+def test_move_task_keeps_a_message_that_is_too_large_for_its_destination(sqs, cluster):
+    dead, small = Queue(sqs), Queue(sqs)
+    run(cluster, f"topic alter {small.name} --config max.message.bytes=16KiB")
+    dead.send("x" * 20_000)
+    sqs.start_message_move_task(SourceArn=dead.arn, DestinationArn=small.arn)
+    assert (ended_task(dead)["Status"], dead.counts(), small.counts()) == ("FAILED", [1, 0, 0], [0, 0, 0])

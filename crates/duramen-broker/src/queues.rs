@@ -22,6 +22,7 @@ pub(crate) mod owners;
 pub(crate) mod permissions;
 mod receive;
 mod request;
+mod resend;
 mod sessions;
 pub(crate) mod settle;
 pub(crate) mod shared;

@@ -9,7 +9,7 @@ use duramen_types::{LedgerEntry, NodeId, Offset, Timestamp, TopicPartition};
 use serde::{Deserialize, Serialize};
 
 use crate::error::QueueError;
-use crate::format::{Job, JobAction, Selection};
+use crate::format::{Job, JobAction, Resend, Selection};
 use crate::limits;
 use crate::policy::{LEASES, Start};
 use crate::report::{Counted, Explanation, Length, Page, Status, Summary};
@@ -415,10 +415,10 @@ impl Call {
                 })
             }
             Self::StartJob(job) => match &job.action {
-                JobAction::MoveTo(topic) => {
+                JobAction::MoveTo(topic) | JobAction::Resend(Resend { to: Some(topic), .. }) => {
                     at_most("topic", topic.len(), limits::TOPIC_NAME_BYTES_MAX, "bytes")
                 }
-                JobAction::Redrive | JobAction::Drop => Ok(()),
+                JobAction::Redrive | JobAction::Drop | JobAction::Resend(_) => Ok(()),
             },
             _ => Ok(()),
         }

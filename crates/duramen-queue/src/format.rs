@@ -4,7 +4,7 @@
 //! The order of the fields and variants in this file defines the bytes. A later version may only
 //! append variants, guarded by a feature level.
 
-use std::num::NonZeroU64;
+use std::num::{NonZeroU32, NonZeroU64};
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -227,7 +227,7 @@ pub enum End {
     Dropped,
     /// A user canceled it.
     Canceled,
-    /// A redrive sent it to another topic.
+    /// A job sent it to another topic.
     Moved,
 }
 
@@ -316,14 +316,14 @@ impl Place {
     }
 }
 
-/// The part of a redrive or drop that belongs to one partition.
+/// The part of a job that belongs to one partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Job {
     /// Chosen by the client, so that a retry does not start a second job.
     pub id: u64,
-    /// What happens to each dead letter.
+    /// What happens to each message.
     pub action: JobAction,
-    /// The dead letters that remain. The first offset rises as the job proceeds.
+    /// The dead letters that remain. The first offset rises as the job proceeds. A resend ignores this.
     pub selection: Selection,
     /// Time between two messages in microseconds; 0 for no limit.
     pub interval_us: u64,
@@ -346,17 +346,31 @@ pub enum JobAction {
     Drop,
     /// Removes them and sends their records to this topic.
     MoveTo(String),
+    /// Sends the ready messages, instead of the dead letters, to other queues as new messages. It is for
+    /// a queue that reads a dead-letter topic. Needs feature level 14.
+    Resend(Resend),
+}
+
+/// Where and how fast a job sends ready messages.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Resend {
+    /// A queue that reads the topic with its name. `None` returns each message to the queue where it died.
+    pub to: Option<String>,
+    /// Messages per second, for all partitions together.
+    pub rate: Option<NonZeroU32>,
 }
 
 /// The state of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum JobState {
-    /// Some dead letters remain.
+    /// Some messages remain.
     Running,
     /// A user stopped the job, or its destination was deleted.
     Stopped,
-    /// No selected dead letter remains.
+    /// No selected message remains.
     Finished,
+    /// A message could not be [resent](JobAction::Resend), and stays. Needs feature level 14.
+    Failed,
 }
 
 /// Selects dead letters of a partition.

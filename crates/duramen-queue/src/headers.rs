@@ -51,6 +51,18 @@ pub fn reply_address(node: NodeId, request: u64) -> String {
     format!("node:{node}:{request}")
 }
 
+/// Returns the queue from which a dead letter was copied. Any producer can name any queue.
+#[must_use]
+pub fn dead_source(record: &PlainRecord) -> Option<&str> {
+    Some(text(record, DEAD_SOURCE)?.rsplit_once(' ')?.0)
+}
+
+/// Makes a record a new message. With its old id, a queue could skip it as a duplicate.
+pub fn renew(record: &mut PlainRecord, id: String) {
+    record.headers.retain(|(name, _)| name == PRIORITY || !is_reserved(name));
+    record.set_header(MESSAGE_ID, id);
+}
+
 pub(crate) fn parse_reply_address(address: &str) -> Option<(NodeId, u64)> {
     let (node, request) = address.strip_prefix("node:")?.split_once(':')?;
     Some((NodeId::new(node.parse().ok()?), request.parse().ok()?))

@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::duplicate_marks::DuplicateMarks;
 use crate::format::{
-    AttachmentKind, DeadCause, End, Job, LedgerChange, Message, Origin, Place, Run, State, WorkerId,
+    AttachmentKind, DeadCause, End, Job, JobAction, LedgerChange, Message, Origin, Place, Run,
+    State, WorkerId,
 };
 use crate::limits::SESSION_WEIGHT;
 use crate::offset_map::OffsetMap;
@@ -53,6 +54,9 @@ impl Ledger {
                     frontier: origin.offset,
                     totals,
                     active: self.active,
+                    // This job depends on no offset.
+                    job: self.job.take().filter(|it| matches!(it.action, JobAction::Resend(_))),
+
                     sponsor: std::mem::take(&mut self.sponsor),
                     sessions: std::mem::take(&mut self.sessions),
                     ..Self::default()

@@ -59,7 +59,7 @@ pub use call::{
 pub use dispatcher::{Decisions, Definitions, Dispatcher};
 pub use error::{DecodeError, QueueError, ReadError};
 pub use filter::Filter;
-pub use format::{DeadCause, End, Job, JobAction, JobState, Selection};
+pub use format::{DeadCause, End, Job, JobAction, JobState, Resend, Selection};
 pub use history::{Event, History};
 pub use ledger::Totals;
 pub use ledgers::{Ledgers, Needed};

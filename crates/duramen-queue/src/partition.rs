@@ -80,11 +80,25 @@ pub trait Partition {
     /// Finds a topic that can receive outputs.
     fn destination(&self, topic: &str) -> Option<Destination>;
 
+    /// Finds the topic through which a queue gets a message of some size. With `dead_topic`, the queue must
+    /// send its dead letters there.
+    ///
+    /// # Errors
+    /// The reason why there is none.
+    fn queue_destination(
+        &self,
+        _queue: &str,
+        _dead_topic: Option<&str>,
+        _bytes: usize,
+    ) -> Result<Destination, &'static str> {
+        Err("this queue has no outputs")
+    }
+
     /// Returns the user of a call that starts a job, in its stored form; empty without a login.
     fn user_of(&self, ticket: Ticket) -> Bytes;
 
     /// Returns how long the next copy of a dead letter must wait for its sponsor's quota or for disk
-    /// space, or `None` if the sponsor may not write to the topic.
+    /// space, or `None` if the sponsor lacks a permission.
     fn copy_delay(&self, sponsor: Sponsor<'_>, topic: &str) -> Option<Duration>;
 
     /// Counts a copy against its sponsor's quota.

@@ -18,6 +18,7 @@ mod order;
 mod outputs;
 mod parsers;
 mod priorities;
+mod resend;
 mod retention;
 mod scheduled;
 mod selection;

@@ -199,11 +199,6 @@ fn hex(hash: Md5) -> String {
     format!("{:032x}", u128::from_be_bytes(hash.finalize().into()))
 }
 
-/// Returns the queue from which a dead letter was copied.
-pub(crate) fn dead_source(record: &PlainRecord) -> Option<&str> {
-    Some(str::from_utf8(record.header(headers::DEAD_SOURCE)?).ok()?.rsplit_once(' ')?.0)
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

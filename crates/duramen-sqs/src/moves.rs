@@ -1,37 +1,23 @@
-//! Move tasks: they move the messages of a dead-letter queue to other queues.
-//!
-//! The node that starts a task receives the messages, and settles each with an output for its
-//! destination. A message is therefore in exactly one of the queues, even if that node dies. The
-//! progress is a label of the dead-letter queue, so every node can show and cancel the task.
+//! Move tasks: they move the messages of a dead-letter queue to other queues. A task is a job of that queue.
 
-use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+mod labelled;
 
-use duramen_broker::{OutputTopic, PlainRecord, ReceiveRequest, Received, random_id};
-use duramen_env::TaskHandle;
-use duramen_env::panics::lock;
-use duramen_net::Account;
-use duramen_queue::{Outcome, Output, Series, Settled, Take, headers};
-use duramen_types::Timestamp;
+use std::num::NonZeroU32;
+
+use duramen_broker::BrokerError;
+use duramen_queue::{Job, JobAction, JobState, QueueError, Resend};
+use duramen_types::FeatureLevel;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::attributes::{Queue, label};
+pub(crate) use self::labelled::MoveTasks;
+use crate::attributes::Queue;
 use crate::call::Call;
 use crate::error::{Code, Failure, invalid};
 use crate::format::{self, Parameters, required, within};
-use crate::limits;
-use crate::message::dead_source;
 
-/// The label with the latest task.
-const TASK: &str = "move";
-/// The label with the id of the last canceled task. A running task overwrites the other label.
-const CANCELED: &str = "move.canceled";
-/// How long a task waits for a message, a quota or room in the outbox.
-const PAUSE: Duration = Duration::from_secs(1);
+const FAILURE: &str = "a message has no source queue and needs a DestinationArn, or its destination \
+                       is gone, forbidden or too small: see the log of the queue's leader";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
@@ -43,7 +29,7 @@ enum Status {
     Failed,
 }
 
-/// The stored state of a task.
+/// The state of a task. Below feature level 14, it is stored as JSON.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Task {
     id: String,
@@ -60,83 +46,29 @@ struct Task {
 }
 
 impl Task {
-    /// Returns the latest task of a queue, with the status that clients see.
-    fn of(queue: &Queue, now_ms: i64) -> Option<Self> {
-        let mut task: Self = serde_json::from_str(queue.label(TASK)?).ok()?;
-        if task.status == Status::Running {
-            let silence_ms = u128::try_from(now_ms.saturating_sub(task.saved_ms)).unwrap_or(0);
-            if silence_ms > limits::MOVE_SILENCE_MAX.as_millis() {
-                task.status = Status::Failed;
-                task.failure =
-                    Some("the node that ran the task has stopped: start another task".to_owned());
-            } else if queue.label(CANCELED) == Some(&task.id) {
-                task.status = Status::Cancelling;
-            }
-        }
-        Some(task)
-    }
-
-    fn handle(&self, queue: &str) -> String {
-        format!("{}:{queue}", self.id)
-    }
-}
-
-/// The tasks that this node runs. Dropping the value stops them.
-pub(crate) struct MoveTasks {
-    places: Arc<Semaphore>,
-    handles: Mutex<Vec<TaskHandle<()>>>,
-}
-
-impl Default for MoveTasks {
-    fn default() -> Self {
-        Self { places: Arc::new(Semaphore::new(limits::MOVE_TASKS_MAX)), handles: Mutex::default() }
+    fn of_job(job: Job) -> Option<Self> {
+        let JobAction::Resend(resend) = job.action else { return None };
+        Some(Self {
+            id: job.id.to_string(),
+            status: match job.state {
+                JobState::Running => Status::Running,
+                JobState::Stopped => Status::Cancelled,
+                JobState::Finished => Status::Completed,
+                JobState::Failed => Status::Failed,
+            },
+            destination: resend.to,
+            rate: resend.rate.map(NonZeroU32::get),
+            total: job.total,
+            moved: job.processed,
+            started_ms: job.started_at.as_millis(),
+            saved_ms: 0,
+            failure: (job.state == JobState::Failed).then(|| FAILURE.to_owned()),
+        })
     }
 }
 
-impl MoveTasks {
-    pub(crate) async fn start(&self, call: &Call, request: &Parameters) -> Result<Value, Failure> {
-        let rate = request.max_number_of_messages_per_second;
-        let rate = within("MaxNumberOfMessagesPerSecond", rate, 1..=500)?;
-        let queue = call.open_source(request).await?;
-        let destination = request.destination_arn.as_deref().filter(|arn| !arn.is_empty());
-        let destination = destination.map(format::queue_of_arn).transpose()?;
-        if let Some(name) = destination {
-            let target = call.open_for_sending(name).await.map_err(not_found)?;
-            if name == queue.name || target.is_fifo() != queue.is_fifo() {
-                return Err(invalid("the destination must be another queue of the same type"));
-            }
-        }
-        let now = call.now_ms();
-        let status = Task::of(&queue, now).map(|task| task.status);
-        if matches!(status, Some(Status::Running | Status::Cancelling)) {
-            return Err(invalid("the queue already has a running move task"));
-        }
-        let place = Arc::clone(&self.places).try_acquire_owned();
-        let place = place.map_err(|_| Code::RequestThrottled.because("too many move tasks run"))?;
-        let task = Task {
-            id: random_id(&*call.env.random),
-            status: Status::Running,
-            destination: destination.map(str::to_owned),
-            rate,
-            total: call.count(&queue.name).await?[0],
-            moved: 0,
-            started_ms: now,
-            saved_ms: now,
-            failure: None,
-        };
-        let response = json!({ "TaskHandle": task.handle(&queue.name) });
-        let call = Call { account: Account::open(call.broker.client_memory()), ..call.clone() };
-        let mut mover = Mover { call, name: queue.name, task };
-        mover.save().await?;
-        let handle = mover.call.env.tasks.clone().request("sqs-move", async move {
-            Box::pin(mover.run()).await;
-            drop(place);
-        });
-        let mut handles = lock(&self.handles);
-        handles.retain(|handle| !handle.is_finished());
-        handles.push(handle);
-        Ok(response)
-    }
+fn handle(id: &str, queue: &str) -> String {
+    format!("{id}:{queue}")
 }
 
 fn not_found(failure: Failure) -> Failure {
@@ -152,11 +84,58 @@ impl Call {
         self.open(name).await.map_err(not_found)
     }
 
+    async fn latest_task(&self, queue: &Queue) -> Result<Option<Task>, Failure> {
+        let labelled = Task::of(queue, self.now_ms());
+        if !self.has_jobs() || labelled.as_ref().is_some_and(|it| it.status == Status::Running) {
+            return Ok(labelled);
+        }
+        let job = self.broker.queues().latest_job(&self.session, &queue.name).await?;
+        Ok(job.map_or(labelled, Task::of_job))
+    }
+
+    fn has_jobs(&self) -> bool {
+        self.broker.housekeeping().level() >= FeatureLevel::FOURTEEN
+    }
+
+    pub(crate) async fn start_move(
+        &self,
+        labelled: &MoveTasks,
+        request: &Parameters,
+    ) -> Result<Value, Failure> {
+        let rate = request.max_number_of_messages_per_second;
+        let rate = within("MaxNumberOfMessagesPerSecond", rate, 1..=500)?;
+        let queue = self.open_source(request).await?;
+        let destination = request.destination_arn.as_deref().filter(|arn| !arn.is_empty());
+        let destination = destination.map(format::queue_of_arn).transpose()?;
+        if let Some(name) = destination {
+            let target = self.open_for_sending(name).await.map_err(not_found)?;
+            if name == queue.name || target.is_fifo() != queue.is_fifo() {
+                return Err(invalid("the destination must be another queue of the same type"));
+            }
+        }
+        let running = || invalid("the queue already has a running move task, redrive or drop");
+        let status = self.latest_task(&queue).await?.map(|task| task.status);
+        if matches!(status, Some(Status::Running | Status::Cancelling)) {
+            return Err(running());
+        }
+        let resend =
+            Resend { to: destination.map(str::to_owned), rate: rate.and_then(NonZeroU32::new) };
+        let id = if self.has_jobs() {
+            match self.broker.queues().start_resend(&self.session, &queue.name, resend).await {
+                Err(BrokerError::Queue(QueueError::JobRunning)) => return Err(running()),
+                started => started?.to_string(),
+            }
+        } else {
+            labelled.start(self, &queue.name, resend).await?
+        };
+        Ok(json!({ "TaskHandle": handle(&id, &queue.name) }))
+    }
+
     pub(crate) async fn list_moves(&self, request: &Parameters) -> Result<Value, Failure> {
         let queue = self.open_source(request).await?;
-        let results = Task::of(&queue, self.now_ms()).map(|task| {
+        let results = self.latest_task(&queue).await?.map(|task| {
             let mut result = json!({
-                "TaskHandle": (task.status == Status::Running).then(|| task.handle(&queue.name)),
+                "TaskHandle": (task.status == Status::Running).then(|| handle(&task.id, &queue.name)),
                 "Status": task.status,
                 "SourceArn": format::arn(&self.region, &queue.name),
                 "DestinationArn": task.destination.map(|name| format::arn(&self.region, &name)),
@@ -175,158 +154,13 @@ impl Call {
     pub(crate) async fn cancel_move(&self, request: &Parameters) -> Result<Value, Failure> {
         let unknown = || Code::ResourceNotFoundException.because("no such task is running");
         let (id, name) = request.task_handle.split_once(':').ok_or_else(unknown)?;
-        let task = Task::of(&self.open(name).await.map_err(not_found)?, self.now_ms());
-        let task = task.filter(|task| task.id == id && task.status == Status::Running);
-        let Task { id, moved, .. } = task.ok_or_else(unknown)?;
-        self.alter(name, [(label(CANCELED), id)].into(), Vec::new()).await?;
+        let queue = self.open(name).await.map_err(not_found)?;
+        // A labelled task has a UUID.
+        let moved = match id.parse() {
+            Ok(job) => self.broker.queues().stop_resend(&self.session, name, job).await?,
+            Err(_) => labelled::cancel(self, &queue, id).await?,
+        };
+        let moved = moved.ok_or_else(unknown)?;
         Ok(json!({ "ApproximateNumberOfMessagesMoved": moved }))
-    }
-}
-
-/// Runs one task with the permissions of its caller.
-struct Mover {
-    call: Call,
-    /// The dead-letter queue.
-    name: String,
-    task: Task,
-}
-
-impl Mover {
-    async fn run(mut self) {
-        match self.move_all().await {
-            Ok(Some(status)) => self.task.status = status,
-            Ok(None) => return,
-            Err(failure) => {
-                (self.task.status, self.task.failure) = (Status::Failed, Some(failure.message));
-            }
-        }
-        // If this save fails, the task is reported as failed after `MOVE_SILENCE_MAX`.
-        drop(self.save().await);
-    }
-
-    async fn save(&mut self) -> Result<(), Failure> {
-        self.task.saved_ms = self.call.now_ms();
-        let set = [(label(TASK), json!(self.task).to_string())];
-        self.call.alter(&self.name, set.into(), Vec::new()).await
-    }
-
-    /// Returns the final status, or `None` if another task has replaced this one.
-    async fn move_all(&mut self) -> Result<Option<Status>, Failure> {
-        let mut saved_at = Instant::now();
-        while self.task.moved < self.task.total {
-            let queue = self.call.open(&self.name).await?;
-            if Task::of(&queue, self.call.now_ms()).is_none_or(|task| task.id != self.task.id) {
-                return Ok(None);
-            }
-            if queue.label(CANCELED) == Some(&self.task.id) {
-                return Ok(Some(Status::Cancelled));
-            }
-            if saved_at.elapsed() >= limits::MOVE_SAVE_INTERVAL {
-                self.save().await?;
-                saved_at = Instant::now();
-            }
-            let debt = self.call.session.writes().debt();
-            if !debt.is_zero() {
-                sleep(debt.min(PAUSE)).await;
-                continue;
-            }
-            let started = Instant::now();
-            let Some(received) = self.receive().await? else { break };
-            let moved = self.move_batch(received).await?;
-            self.task.moved += u64::from(moved);
-            let pause = match self.task.rate {
-                _ if moved == 0 => PAUSE,
-                Some(rate) => Duration::from_secs(moved.into()) / rate,
-                None => Duration::ZERO,
-            };
-            sleep_until(started + pause).await;
-        }
-        Ok(Some(Status::Completed))
-    }
-
-    async fn receive(&self) -> Result<Option<Received>, Failure> {
-        let Call { broker, session, account, .. } = &self.call;
-        let left = usize::try_from(self.task.total - self.task.moved).unwrap_or(usize::MAX);
-        let most =
-            self.task.rate.map_or(limits::MOVE_BATCH_MESSAGES, |it| it.div_ceil(10) as usize);
-        let take = Take {
-            worker: String::new(),
-            messages_max: left.min(most),
-            bytes_max: limits::MESSAGE_BYTES_MAX,
-            wait: PAUSE,
-            lease: Some(limits::MOVE_SILENCE_MAX),
-        };
-        let request = ReceiveRequest { extras: Series::ByAge.into(), ..take.into() };
-        // A move counts as written, not as read.
-        Ok(broker.queues().receive(&session.self_metered(), &self.name, &request, account).await?)
-    }
-
-    /// Returns the number of moved messages. The others are released.
-    async fn move_batch(&self, received: Received) -> Result<u32, Failure> {
-        let settled = self.settle(&received).await;
-        let is_moved =
-            |at| settled.as_ref().is_ok_and(|all| all.get(at) == Some(&Settled::Accepted));
-        let (mut moved, mut releases) = (0, Vec::new());
-        for (at, delivery) in received.taken.deliveries.iter().enumerate() {
-            match is_moved(at) {
-                true => moved += 1,
-                false => releases.push((received.receipt(delivery.id), Outcome::Release)),
-            }
-        }
-        if !releases.is_empty() {
-            self.call.broker.queues().settle(&self.call.session, &self.name, releases).await?;
-        }
-        settled.map(|_| moved)
-    }
-
-    async fn settle(&self, received: &Received) -> Result<Vec<Settled>, Failure> {
-        let (mut settlements, mut checked) = (Vec::new(), BTreeSet::new());
-        for delivery in &received.taken.deliveries {
-            let topic = self.task.destination.as_deref().or_else(|| dead_source(&delivery.record));
-            let unknown = || invalid("a message has no source queue: give a DestinationArn");
-            let topic = topic.ok_or_else(unknown)?;
-            if checked.insert(topic) {
-                let target = self.call.open_for_sending(topic).await?.policy.dead_letter_topic;
-                // Any producer can name any source in a header.
-                if self.task.destination.is_none() && target.as_ref() != Some(&self.name) {
-                    return Err(unknown());
-                }
-            }
-            let record = renewed(&delivery.record, random_id(&*self.call.env.random));
-
-            let destination = OutputTopic { topic: topic.to_owned(), partition: None };
-            let done = Outcome::Done { outputs: vec![Output { destination, record }], reply: None };
-            settlements.push((received.receipt(delivery.id), done));
-        }
-
-        Ok(self.call.broker.queues().settle(&self.call.session, &self.name, settlements).await?)
-    }
-}
-
-/// Returns a record as a new message. With its old id, a FIFO queue would skip it as a duplicate.
-fn renewed(record: &PlainRecord, id: String) -> PlainRecord {
-    let mut record = PlainRecord { timestamp: Timestamp::EPOCH, ..record.clone() };
-    record.headers.retain(|(name, _)| name == headers::PRIORITY || !headers::is_reserved(name));
-    record.set_header(headers::MESSAGE_ID, id);
-    record
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn task_without_progress_is_shown_as_failed() {
-        let task = json!({
-            "id": "t", "status": "RUNNING", "total": 2, "moved": 1, "started_ms": 0, "saved_ms": 5
-        });
-        let status = |canceled: &str, now_ms| {
-            let labels = [(label(TASK), task.to_string()), (label(CANCELED), canceled.to_owned())];
-            let queue = Queue::new("q".to_owned(), labels.into(), Vec::new()).unwrap();
-            Task::of(&queue, now_ms).unwrap().status
-        };
-        assert_eq!(status("older", 30_005), Status::Running);
-        assert_eq!(status("t", 30_005), Status::Cancelling);
-        assert_eq!(status("t", 30_006), Status::Failed);
     }
 }

@@ -91,7 +91,7 @@ impl Call {
         let text = |bytes: &bytes::Bytes| {
             str::from_utf8(bytes).map_or_else(|_| STANDARD.encode(bytes), str::to_owned)
         };
-        let source = message::dead_source(&it.record);
+        let source = duramen_queue::headers::dead_source(&it.record);
         let all = [
             ("SentTimestamp", Some(it.record.timestamp.as_millis().to_string())),
             ("ApproximateReceiveCount", Some(it.id.number.to_string())),

@@ -185,7 +185,7 @@ impl Server {
             "AddPermission" => call.add_permission(&it).await,
             "RemovePermission" => call.remove_permission(&it).await,
             "ListQueueTags" => call.list_tags(&it).await,
-            "StartMessageMoveTask" => self.moves.start(call, &it).await,
+            "StartMessageMoveTask" => call.start_move(&self.moves, &it).await,
             "ListMessageMoveTasks" => call.list_moves(&it).await,
             "CancelMessageMoveTask" => call.cancel_move(&it).await,
             _ => Err(Code::InvalidAction.because(format!("the action {action:?} is unknown"))),

@@ -42,6 +42,9 @@ pub(crate) fn authorize_queue_call(
         | Call::Claim { .. }
         | Call::Discard { .. }
         | Call::Explain(_) => Operation::Read,
+        Call::StartJob(job) if matches!(job.action, JobAction::Resend(_)) => {
+            Operation::AlterConfigs
+        }
         Call::Cancel(_)
         | Call::Reset { .. }
         | Call::Count(_)
@@ -64,6 +67,10 @@ pub(crate) fn authorize_queue_call(
         }),
         Call::Reset { .. } => local.authorize_topic(caller, Operation::Read, "", id.topic),
         Call::Count(selection) if !selection.filter.is_empty() => {
+            local.guard.authorize(caller, Operation::Read, queue)
+        }
+        // The dispatcher authorizes each destination.
+        Call::StartJob(job) if matches!(job.action, JobAction::Resend(_)) => {
             local.guard.authorize(caller, Operation::Read, queue)
         }
         Call::StartJob(job) => {

@@ -203,6 +203,26 @@ impl Partition for View {
         state.topic(topic).filter(|topic| !topic.is_reserved()).map(|topic| destination(topic))
     }
 
+    fn queue_destination(
+        &self,
+        name: &str,
+        dead: Option<&str>,
+        bytes: usize,
+    ) -> Result<Destination, &'static str> {
+        let state = self.local.metadata().state();
+        let queue = state.queues().get(name).ok_or("its destination is unknown")?;
+        if dead.is_some() && dead_topic(&queue.settings) != dead {
+            return Err("its source does not send dead letters here");
+        }
+        let topic =
+            state.topic(name).filter(|it| !it.is_reserved() && queue.topics.contains_key(&it.id));
+        let topic = topic.ok_or("its destination does not read the topic with its name")?;
+        if bytes > topic.config().max_message_bytes as usize {
+            return Err("it exceeds max.message.bytes of its destination");
+        }
+        Ok(destination(topic))
+    }
+
     fn user_of(&self, ticket: Ticket) -> Bytes {
         // A job may outlast the token of its caller.
         let owner = lock(&self.workers).get(&ticket).and_then(Caller::as_owner);

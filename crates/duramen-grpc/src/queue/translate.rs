@@ -118,11 +118,12 @@ fn job(job: Job) -> v1::Job {
     let (action, to_topic) = match job.action {
         JobAction::Redrive => (v1::JobAction::Redrive, String::new()),
         JobAction::MoveTo(topic) => (v1::JobAction::Redrive, topic),
+        JobAction::Resend(it) => (v1::JobAction::Redrive, it.to.unwrap_or_default()),
         JobAction::Drop => (v1::JobAction::Drop, String::new()),
     };
     let state = match job.state {
         JobState::Running => v1::JobState::Running,
-        JobState::Stopped => v1::JobState::Stopped,
+        JobState::Stopped | JobState::Failed => v1::JobState::Stopped,
         JobState::Finished => v1::JobState::Finished,
     };
     v1::Job {

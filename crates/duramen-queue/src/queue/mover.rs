@@ -1,20 +1,24 @@
-//! Passes dead letters on: copies them to their topic, and runs the jobs that redrive, move or drop them.
+//! Passes dead letters on: copies them to their topic, and runs the jobs that redrive, move, resend or drop them.
 //!
 //! A job's position changes in the same entry as its messages, so a new leader repeats nothing.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use duramen_types::{FeatureLevel, Offset, Timestamp};
+use duramen_record::PlainRecord;
+use duramen_types::{FeatureLevel, Timestamp};
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::dead::is_selected;
 use super::messages::Messages;
 use crate::call::Ticket;
 use crate::error::{QueueError, ReadError};
 use crate::filter::Filter;
-use crate::format::{End, Job, JobAction, JobState, LedgerChange, Message, State};
+use crate::format::{
+    End, Job, JobAction, JobState, LedgerChange, Message, Resend, State, StoredRecord,
+};
 use crate::headers;
-use crate::partition::Sponsor;
+use crate::partition::{Destination, Sponsor};
 use crate::records::Found;
 use crate::round::{Phase, Round};
 
@@ -26,6 +30,15 @@ const JOB_CATCH_UP: Duration = Duration::from_millis(250);
 
 /// A copy that must wait asks again after this time, because quotas and permissions can change.
 const COPY_RETRY: Duration = Duration::from_secs(1);
+
+/// What a job has done about its next message.
+enum Step {
+    Processed,
+    Skipped,
+    /// It tries again in a later round.
+    Wait,
+    End(JobState),
+}
 
 #[derive(Debug)]
 pub(super) struct Mover {
@@ -118,6 +131,9 @@ impl Mover {
         if messages.running_job().is_some() {
             return Err(QueueError::JobRunning);
         }
+        if matches!(job.action, JobAction::Resend(_)) {
+            messages.check_sessions(false)?;
+        }
         let newest = messages.index.dead.last().map_or(Timestamp::MIN, |(at, _)| *at);
         job.started_at = round.now.time.max(newest);
         self.job_due = round.now.monotonic;
@@ -144,40 +160,21 @@ impl Mover {
         let filter = Filter::parse(&job.selection.filter).map_err(ReadError::new)?;
         self.job_due = self.job_due.max(now.saturating_sub(JOB_CATCH_UP));
         while job.state == JobState::Running && round.has_budget(Phase::Prepare) {
-            let next =
-                messages.next_dead_letter(&job.selection).filter(|_| job.processed < job.total);
-            let Some((offset, message)) = next else {
-                job.state = JobState::Finished;
-                break;
+            let step = match &job.action {
+                _ if job.processed >= job.total => Step::End(JobState::Finished),
+                JobAction::Resend(resend) => self.resend_next(messages, round, job.id, resend)?,
+                _ => self.process_dead_letter(messages, round, &mut job, &filter)?,
             };
-            let needs_outbox = matches!(job.action, JobAction::MoveTo(_));
-            if self.job_due > now || (needs_outbox && !round.has_outbox_room()) {
-                break;
-            }
-            if let JobAction::MoveTo(topic) = &job.action {
-                let Some(delay) = round
-                    .partition
-                    .copy_delay(Sponsor::Job(&messages.policy.queue, &self.sponsor), topic)
-                else {
-                    job.state = JobState::Stopped;
-                    break;
-                };
-                if !delay.is_zero() {
-                    self.job_due = now + delay.min(COPY_RETRY);
-                    break;
+            match step {
+                Step::Processed => {
+                    job.processed += 1;
+                    self.job_due =
+                        self.job_due.saturating_add(Duration::from_micros(job.interval_us));
                 }
+                Step::Skipped => {}
+                Step::Wait => break,
+                Step::End(state) => job.state = state,
             }
-            let needs_record = needs_outbox || !filter.matches_all();
-            if needs_record && !messages.can_read(round, offset) {
-                break;
-            }
-            if messages.matches(round, offset, &filter)?
-                && matches!(message.state, State::Dead { at, .. } if at <= job.started_at)
-                && is_selected(&job.selection, &message)
-            {
-                self.process(messages, round, &mut job, offset, message)?;
-            }
-            job.selection.offsets.start = offset.next();
         }
         if messages.running_job() != Some(&job) {
             messages.write(round, LedgerChange::Job(Box::new(job)));
@@ -185,18 +182,30 @@ impl Mover {
         Ok(())
     }
 
-    /// Applies a job's action to one dead letter.
-    fn process(
+    fn process_dead_letter(
         &mut self,
         messages: &mut Messages,
         round: &mut Round<'_>,
         job: &mut Job,
-        offset: Offset,
-        message: Message,
-    ) -> Result<(), ReadError> {
-        match &job.action {
-            JobAction::Drop => messages.end(round, offset, End::Dropped),
-            JobAction::Redrive => {
+        filter: &Filter,
+    ) -> Result<Step, ReadError> {
+        let Some((offset, message)) = messages.next_dead_letter(&job.selection) else {
+            return Ok(Step::End(JobState::Finished));
+        };
+        let needs_record = matches!(job.action, JobAction::MoveTo(_)) || !filter.matches_all();
+        if self.job_due > round.now.monotonic || (needs_record && !messages.can_read(round, offset))
+        {
+            return Ok(Step::Wait);
+        }
+        let is_meant = messages.matches(round, offset, filter)?
+            && matches!(message.state, State::Dead { at, .. } if at <= job.started_at)
+            && is_selected(&job.selection, &message);
+        let step = match &job.action {
+            JobAction::Drop if is_meant => {
+                messages.end(round, offset, End::Dropped);
+                Step::Processed
+            }
+            JobAction::Redrive if is_meant => {
                 let Message { deliveries, key, .. } = message;
                 let redrives = message.redrives.saturating_add(1);
                 messages.set(
@@ -204,23 +213,93 @@ impl Mover {
                     offset,
                     Message { deliveries, redrives, key, ..Message::default() },
                 );
+                Step::Processed
             }
-            JobAction::MoveTo(topic) => {
-                let Some(topic) = round.partition.destination(topic) else {
-                    job.state = JobState::Stopped;
-                    return Ok(());
-                };
-                let Found::Record(stored) = messages.record(round, offset)? else { return Ok(()) };
-                round.partition.charge_copy(
-                    Sponsor::Job(&messages.policy.queue, &self.sponsor),
-                    stored.record.memory_bytes(),
-                );
-                round.output_to_topic(topic, stored.record);
-                messages.end(round, offset, End::Moved);
+            JobAction::MoveTo(topic) if is_meant => {
+                match (round.partition.destination(topic), messages.record(round, offset)?) {
+                    (None, _) => Step::End(JobState::Stopped),
+                    (Some(to), Found::Record(stored)) => {
+                        self.send(messages, round, (topic, to), stored.record, JobState::Stopped)
+                    }
+                    _ => Step::Skipped,
+                }
+            }
+            _ => Step::Skipped,
+        };
+        if matches!(step, Step::Processed | Step::Skipped) {
+            job.selection.offsets.start = offset.next();
+        }
+        Ok(step)
+    }
+
+    fn resend_next(
+        &mut self,
+        messages: &mut Messages,
+        round: &mut Round<'_>,
+        job: u64,
+        resend: &Resend,
+    ) -> Result<Step, ReadError> {
+        messages.promote_due(round);
+        messages.examine(round, |it, _| it.index.oldest().is_none())?;
+        let next = messages.index.oldest().and_then(|it| Some((it, messages.message(it)?)));
+        let Some((offset, message)) = next else {
+            let may_find_more = messages.has_backlog(round)
+                || round.awaits_tier
+                || !round.has_budget(Phase::Prepare);
+            return Ok(if may_find_more { Step::Wait } else { Step::End(JobState::Finished) });
+        };
+        if self.job_due > round.now.monotonic || !messages.can_read(round, offset) {
+            return Ok(Step::Wait);
+        }
+        let Some(StoredRecord { mut record, .. }) = messages.deliverable(round, offset, message)?
+        else {
+            return Ok(Step::Skipped);
+        };
+        let (topic, partition) = round.partition.name();
+        // A header counts only if its queue does send dead letters here.
+        let (queue, dead_topic) = match &resend.to {
+            Some(queue) => (queue.clone(), None),
+            None => (headers::dead_source(&record).unwrap_or_default().to_owned(), Some(topic)),
+        };
+        let resets = messages.ledger.origin.resets;
+        let hash = xxh3_128(format!("{job} {resets} {topic}/{partition}/{offset}").as_bytes());
+        let id = uuid::Builder::from_random_bytes(hash.to_be_bytes()).into_uuid();
+        headers::renew(&mut record, id.to_string());
+        record.timestamp = round.now.time;
+        match round.partition.queue_destination(&queue, dead_topic, record.memory_bytes()) {
+            Ok(to) => Ok(self.send(messages, round, (&queue, to), record, JobState::Failed)),
+            Err(reason) => {
+                tracing::warn!(queue = messages.policy.queue, %partition, %offset, reason, "could not resend a message");
+                Ok(Step::End(JobState::Failed))
             }
         }
-        job.processed += 1;
-        self.job_due = self.job_due.saturating_add(Duration::from_micros(job.interval_us));
-        Ok(())
+    }
+
+    /// Ends a message with an output for a topic, if the job's user may write there now.
+    fn send(
+        &mut self,
+        messages: &mut Messages,
+        round: &mut Round<'_>,
+        (topic, to): (&str, Destination),
+        record: PlainRecord,
+        if_denied: JobState,
+    ) -> Step {
+        let sponsor = Sponsor::Job(&messages.policy.queue, &self.sponsor);
+        let Some(delay) = round.partition.copy_delay(sponsor, topic) else {
+            tracing::warn!(
+                queue = messages.policy.queue,
+                topic,
+                "could not move a message: permission denied"
+            );
+            return Step::End(if_denied);
+        };
+        if !delay.is_zero() || !round.has_outbox_room() {
+            self.job_due = round.now.monotonic + delay.min(COPY_RETRY);
+            return Step::Wait;
+        }
+        round.partition.charge_copy(sponsor, record.memory_bytes());
+        messages.remove(round, record.offset, End::Moved);
+        round.output_to_topic(to, record);
+        Step::Processed
     }
 }

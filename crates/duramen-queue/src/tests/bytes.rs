@@ -111,7 +111,12 @@ fn changes_have_fixed_bytes() {
     assert_eq!(End::ALL.map(End::name).join(" "), ends);
     check_tags(&[Rejected, Failed, LeaseExpired, Expired, TooLarge]);
     check_tags(&[JobAction::Redrive, JobAction::Drop]);
-    check_tags(&[JobState::Running, JobState::Stopped, JobState::Finished]);
+    let resend = Resend { to: Some("t".into()), rate: std::num::NonZeroU32::new(5) };
+    assert_eq!(
+        postcard::to_extend(&JobAction::Resend(resend), Vec::new()).unwrap(),
+        [3, 1, 1, b't', 1, 5]
+    );
+    check_tags(&[JobState::Running, JobState::Stopped, JobState::Finished, JobState::Failed]);
 }
 
 #[test]

@@ -94,6 +94,8 @@ fn largest_ledgers_fit_into_a_log_start() {
         + size(LedgerChange::Frontier(at(large)))
         + size(LedgerChange::Count(End::Done, large)) * End::ALL.len()
         + size(LedgerChange::Job(job.into()))
+// A name of 256 bytes, a proof and an address.
++ size(LedgerChange::Sponsor(vec![0; 300].into()))
         + size(LedgerChange::Active(format::WorkerId::of("ann")));
 
     // Each of the smallest outputs has its own destination.

@@ -163,6 +163,15 @@ impl Partition for Log {
         (topic == "out").then_some(Destination { topic: OUT.topic, partitions: 1 })
     }
 
+    fn queue_destination(
+        &self,
+        queue: &str,
+        _: Option<&str>,
+        _: usize,
+    ) -> Result<Destination, &'static str> {
+        self.destination(queue).ok_or("unknown")
+    }
+
     fn user_of(&self, _: Ticket) -> Bytes {
         self.user.into()
     }

@@ -67,12 +67,15 @@ impl JobJson {
         let state = match latest.state {
             JobState::Running => "running",
             _ if summaries.iter().any(|(_, summary)| summary.is_err()) => "unknown",
-            _ if parts().any(|job| job.state == JobState::Stopped) => "stopped",
+            _ if parts().any(|job| matches!(job.state, JobState::Stopped | JobState::Failed)) => {
+                "stopped"
+            }
             _ => "finished",
         };
         let (action, to_topic) = match &latest.action {
             JobAction::Redrive => ("redrive", None),
             JobAction::MoveTo(topic) => ("redrive", Some(topic.clone())),
+            JobAction::Resend(it) => ("redrive", it.to.clone()),
             JobAction::Drop => ("drop", None),
         };
         Some(Self {

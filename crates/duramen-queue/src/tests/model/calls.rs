@@ -33,7 +33,7 @@ impl Model {
             Call::Recall(offsets, lock) => {
                 self.check_recall(offsets[0], lock.as_ref(), &reply.unwrap())
             }
-            Call::StartJob(job) => self.select(job),
+            Call::StartJob(job) if !matches!(job.action, JobAction::Resend(_)) => self.select(job),
             Call::Peek(_) => self.compare_page(&reply!(Page, reply.unwrap())),
             Call::Carry(carry) => self.trim(carry.start_offset.get()),
             Call::Skip(Start::Offset(to)) => {
@@ -64,6 +64,13 @@ impl Model {
             Call::Purge(Some(end)) | Call::Skip(Start::Offset(end)) => {
                 assert!(end.get() <= self.frontier);
                 assert_eq!(reply, Ok(Reply::Purged { removed, next: None }));
+            }
+            Call::StartJob(job)
+                if matches!(job.action, JobAction::Resend(_)) && self.round.resent < job.total =>
+            {
+                self.assert_examined();
+                self.assert_none_due();
+                assert_eq!(self.deliverable(), NONE, "the job has ended early");
             }
             // The queue can make further moves after it has counted.
             Call::Describe | Call::Survey if !self.round.has_changes => {

@@ -207,6 +207,13 @@ impl Dice {
             9 => return Call::Reset { to: Start::Offset(offset), request: Some(id) },
             10 | 11 => JobAction::Drop,
             12 | 13 => JobAction::MoveTo("out".to_owned()),
+            14 if !model.rules.has_sessions() => {
+                let action = JobAction::Resend(Resend { to: Some("out".to_owned()), rate: None });
+                return Call::StartJob(Box::new(Job {
+                    total: self.pick(&[1, 3, 99]),
+                    ..job(id, action)
+                }));
+            }
             _ => JobAction::Redrive,
         };
         let offsets = at(0)..self.pick(&[offset, at(u64::MAX)]);

@@ -63,7 +63,13 @@ impl Driver {
             self.rest();
         }
         assert_eq!(self.queue.out.records.len(), self.model.outputs.len());
-        for (found, expected) in self.queue.out.records.iter().zip(&self.model.outputs) {
+        let mut new_ids = BTreeSet::new();
+        for (found, expected) in self.queue.out.records.iter().zip(&mut self.model.outputs) {
+            if expected.header("message-id").is_some_and(|it| it == moves::NEW_ID) {
+                let id = found.header("message-id").unwrap();
+                assert!(id.len() == 36 && new_ids.insert(id), "{id:?} is no new UUID");
+                expected.set_header("message-id", id.clone());
+            }
             compare::assert_same(found, expected);
         }
         self.model.reached.take()

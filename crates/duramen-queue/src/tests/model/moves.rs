@@ -3,6 +3,11 @@
 use super::*;
 use crate::format::{self, State as Written};
 
+const TIMING: [&str; 5] = ["delay", "deliver-at", "ttl", "duramen-postpone", "duramen-immediate"];
+
+/// Stands for the id that the queue chooses for a resent message.
+pub(super) const NEW_ID: &str = "new id";
+
 /// A message after a change of the ledger.
 type After = Result<format::Message, End>;
 
@@ -24,6 +29,7 @@ impl Model {
             (Some(Written::Leased { .. }), _) if !is_recall => {}
             (Some(Written::Dead { .. }), _) => self.handle_dead_letter(offset),
             (_, Ok(Written::Dead { cause, .. })) => self.remove(offset, Ok(cause)),
+            (_, Err(End::Moved)) => self.resend(offset),
             (_, Err(end)) => self.remove(offset, Err(end)),
             (Some(Written::Waiting { .. }), Ok(Written::Ready)) => {
                 assert!(self.is_due(message), "{offset} is ready early");
@@ -146,6 +152,22 @@ impl Model {
         self.finish_in_turn();
     }
 
+    fn resend(&mut self, offset: u64) {
+        let Some(Call::StartJob(job)) = &self.round.call else { panic!("no job moves {offset}") };
+        assert!(matches!(job.action, JobAction::Resend(_)) && self.round.resent < job.total);
+        self.reach_variant("job", &job.action);
+        assert_eq!(self.deliverable().first(), Some(&offset), "the oldest message goes first");
+        assert!(!self.is_expired(offset) && !self.is_exhausted(offset));
+        let mut copy = self.open[&offset].stored.record.clone();
+        copy.headers.retain(|(name, _)| !TIMING.contains(&name.as_str()) && name != "message-id");
+        copy.set_header("message-id", NEW_ID);
+        self.outputs.push(copy);
+        self.round.resent += 1;
+        self.round.has_removed = true;
+        self.end(offset, End::Moved);
+        self.finish_in_turn();
+    }
+
     fn handle_dead_letter(&mut self, offset: u64) {
         let State::Dead { cause, at, needs_copy } = self.open[&offset].state else {
             panic!("{offset} is no dead letter");
@@ -170,8 +192,8 @@ impl Model {
             return;
         }
         let mut copy = message.stored.record.clone();
-        let timing = ["delay", "deliver-at", "ttl", "duramen-postpone", "duramen-immediate"];
-        copy.headers.retain(|(name, _)| !timing.contains(&name.as_str()));
+
+        copy.headers.retain(|(name, _)| !TIMING.contains(&name.as_str()));
         copy.set_header("dead-source", format!("billing orders/3/{offset}"));
         copy.set_header("dead-cause", cause.name());
         copy.set_header("dead-error", message.error.clone());
@@ -186,6 +208,7 @@ impl Model {
         let Some(Call::StartJob(job)) = &self.round.call else { panic!("there is no job") };
         self.reach_variant("job", &job.action);
         match job.action {
+            JobAction::Resend(_) => unreachable!("this job takes no dead letters"),
             JobAction::Drop => self.end(offset, End::Dropped),
             JobAction::MoveTo(_) => {
                 self.outputs.push(self.open[&offset].stored.record.clone());

@@ -108,6 +108,7 @@ pub(super) struct Progress {
     /// The dead letters that the call has selected, and that the queue has not handled yet.
     pub(super) selected: BTreeSet<u64>,
     pub(super) canceled: u64,
+    pub(super) resent: u64,
     pub(super) has_changes: bool,
     /// Whether the queue has removed a message by itself, which can uncover others.
     pub(super) has_removed: bool,
