@@ -2,7 +2,8 @@
 //!
 //! A load reserves its memory first, in the order of arrival. Its result cannot be evicted until it
 //! was read or its reader seems to have left, so every reader advances. Loads ahead start only while
-//! less than three quarters of the memory is protected in this way.
+//! less than three quarters of the memory is protected in this way. They give way to a larger block that a
+//! reader needs.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -277,9 +278,8 @@ impl Cache {
 
     fn reserve(&self, key: Key, bytes: u64) -> bool {
         let mut slots = lock(&self.slots);
-        // A block that fills the cache must not wait for the footers that were loaded ahead.
-        let room = self.bytes_max.saturating_sub(bytes).max(8 * PART_BYTES_MIN);
-        let has_room = shrink(&mut slots, room, Instant::now());
+        let is_ahead = slots.get(&key).is_some_and(|it| it.is_ahead);
+        let has_room = make_room(&mut slots, self.bytes_max, bytes, is_ahead);
         if let Some(slot) = slots.get_mut(&key).filter(|_| has_room) {
             slot.stage = Stage::Loading;
         }
@@ -300,6 +300,29 @@ fn key_of(item: &Item, block: Option<Block>) -> Key {
 fn bytes_of(item: &Item, block: Option<Block>) -> u64 {
     let range = range_of(item, block);
     (range.end - range.start).max(PART_BYTES_MIN)
+}
+
+/// Evicts parts for a load. Returns whether it fits.
+fn make_room<K: Copy + Ord>(
+    slots: &mut BTreeMap<K, Slot>,
+    bytes_max: u64,
+    bytes: u64,
+    is_ahead: bool,
+) -> bool {
+    let now = Instant::now();
+    // A block that fills the cache must not wait for the footers that were loaded ahead.
+    let room = bytes_max.saturating_sub(bytes).max(8 * PART_BYTES_MIN);
+    let fits = shrink(slots, room, now);
+    if fits || is_ahead || bytes <= bytes_max / 4 {
+        return fits;
+    }
+    // Loads ahead leave only a quarter free, and their reader may be the one that waits here.
+    for slot in slots.values_mut().filter(|it| it.is_ahead) {
+        if let Stage::Unread(at) = slot.stage {
+            slot.stage = Stage::Read(at);
+        }
+    }
+    shrink(slots, room, now)
 }
 
 /// Evicts the parts that were not used for the longest time. Returns whether the rest fits.
@@ -339,6 +362,22 @@ mod tests {
         assert!(shrink(&mut slots, 2, now) && !shrink(&mut slots, 1, now));
         assert!(shrink(&mut slots, 1, now + limits::TIER_UNREAD_KEPT));
         assert_eq!(slots.into_keys().collect::<Vec<_>>(), [0, 1]);
+    }
+
+    #[test]
+    fn large_block_for_a_reader_replaces_only_what_was_loaded_ahead() {
+        for [was_ahead, is_ahead, fits] in
+            [[true, false, true], [true, true, false], [false, false, false]]
+        {
+            let unread = Slot {
+                bytes: 12 << 20,
+                is_ahead: was_ahead,
+                ..slot(Stage::Unread(Instant::now()))
+            };
+            let mut slots = BTreeMap::from([(0_u8, unread)]);
+            assert_eq!(make_room(&mut slots, 16 << 20, 8 << 20, is_ahead), fits);
+            assert_eq!(slots.is_empty(), fits);
+        }
     }
 
     #[test]
