@@ -1,6 +1,7 @@
 //! Executes a plan between the steps of a simulation: starts and ends faults, and restarts stopped
 //! nodes like a supervisor.
 
+mod last_sync;
 mod loss;
 mod power;
 mod slow;

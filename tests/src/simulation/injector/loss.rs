@@ -11,6 +11,7 @@ use super::super::fault::FaultKind;
 use super::super::node::{self, DATA, HandOver, Node};
 use super::super::world::Flipped;
 use super::Injector;
+use super::last_sync::looks_torn;
 
 impl Injector {
     /// Asks the leader of a partition to transfer its leadership to another replica.
@@ -68,9 +69,12 @@ impl Injector {
         if until < FLIPPED_MIN {
             return;
         }
-        let position = u64::try_from(self.rng.place(until)).unwrap_or(0);
+        let position = self.rng.place(until);
         let bit = u8::try_from(self.rng.of(0..=7)).unwrap_or(0);
-        if node.disk.corrupt(&path, position, Corruption::FlipBit(bit)).is_err() {
+        if is_last && looks_torn(&durable, position, bit) {
+            return;
+        }
+        if node.disk.corrupt(&path, position as u64, Corruption::FlipBit(bit)).is_err() {
             return;
         }
         let was_leader = self.leads(&node);
