@@ -2,8 +2,8 @@
 //!
 //! A load reserves its memory first, in the order of arrival. Its result cannot be evicted until it
 //! was read or its reader seems to have left, so every reader advances. Loads ahead start only while
-//! less than three quarters of the memory is protected in this way. They give way to a larger block that a
-//! reader needs.
+//! less than three quarters of the memory is protected in this way. They give way if they alone keep out
+//! a part that a reader needs.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -51,6 +51,8 @@ struct Slot {
     bytes: u64,
     stage: Stage,
     is_ahead: bool,
+    /// Whether a reader has asked for this very part.
+    is_needed: bool,
     trail: Trail,
     /// When a reader last asked for the part. Those ahead of a slow reader outlast those behind it.
     wanted_at: Instant,
@@ -138,6 +140,7 @@ impl Cache {
         let mut outcome = self.start(item, &[block], false).ok_or(TierError::Loading)?;
         if let Some(slot) = lock(&self.slots).get_mut(&key) {
             slot.trail = trail.clone();
+            slot.is_needed = true;
         }
         let part = loop {
             let known = outcome.borrow_and_update().clone();
@@ -204,6 +207,7 @@ impl Cache {
                     bytes,
                     stage: Stage::Waiting,
                     is_ahead,
+                    is_needed: !is_ahead,
                     trail: Trail::default(),
                     wanted_at: Instant::now(),
                 },
@@ -278,7 +282,7 @@ impl Cache {
 
     fn reserve(&self, key: Key, bytes: u64) -> bool {
         let mut slots = lock(&self.slots);
-        let is_ahead = slots.get(&key).is_some_and(|it| it.is_ahead);
+        let is_ahead = slots.get(&key).is_some_and(|it| !it.is_needed);
         let has_room = make_room(&mut slots, self.bytes_max, bytes, is_ahead);
         if let Some(slot) = slots.get_mut(&key).filter(|_| has_room) {
             slot.stage = Stage::Loading;
@@ -313,13 +317,22 @@ fn make_room<K: Copy + Ord>(
     // A block that fills the cache must not wait for the footers that were loaded ahead.
     let room = bytes_max.saturating_sub(bytes).max(8 * PART_BYTES_MIN);
     let fits = shrink(slots, room, now);
-    if fits || is_ahead || bytes <= bytes_max / 4 {
+    if fits || is_ahead {
         return fits;
     }
-    // Loads ahead leave only a quarter free, and their reader may be the one that waits here.
-    for slot in slots.values_mut().filter(|it| it.is_ahead) {
+    // The reader of the unread parts may be the one that waits here. All others become free by themselves.
+    let mut unread = Vec::new();
+    for (key, slot) in slots.iter().filter(|(_, it)| !it.is_needed) {
         if let Stage::Unread(at) = slot.stage {
-            slot.stage = Stage::Read(at);
+            unread.push((at, *key, slot.held_bytes()));
+        }
+    }
+    unread.sort_unstable();
+    let mut kept = 0;
+    for (_, key, bytes) in unread {
+        kept += bytes;
+        if kept > room {
+            slots.remove(&key);
         }
     }
     shrink(slots, room, now)
@@ -349,6 +362,7 @@ mod tests {
             bytes: 1,
             stage,
             is_ahead: false,
+            is_needed: false,
             trail: Trail::default(),
             wanted_at: Instant::now(),
         }
@@ -371,13 +385,22 @@ mod tests {
         {
             let unread = Slot {
                 bytes: 12 << 20,
-                is_ahead: was_ahead,
+                is_needed: !was_ahead,
                 ..slot(Stage::Unread(Instant::now()))
             };
             let mut slots = BTreeMap::from([(0_u8, unread)]);
             assert_eq!(make_room(&mut slots, 16 << 20, 8 << 20, is_ahead), fits);
             assert_eq!(slots.is_empty(), fits);
         }
+    }
+
+    #[test]
+    fn block_of_any_size_replaces_only_the_last_parts_ahead() {
+        let unread =
+            |key| (key, Slot { bytes: (4 << 20) + 100, ..slot(Stage::Unread(Instant::now())) });
+        let mut slots = BTreeMap::from([0_u8, 1, 2].map(unread));
+        assert!(make_room(&mut slots, 16 << 20, (4 << 20) - 1, false));
+        assert_eq!(slots.into_keys().collect::<Vec<_>>(), [0, 1]);
     }
 
     #[test]
