@@ -146,9 +146,10 @@ impl RaftGroup {
         self.replica.liveness.attention.mark(Mark::Check);
     }
 
-    /// Whether the leader of a term has started a leadership transfer.
+    /// Whether the leader of this term or a later one has started a leadership transfer. A replica with a
+    /// slow disk can learn of the next transfer before it has left its own term.
     pub(crate) fn is_handed_over(&self, term: u64) -> bool {
-        self.clock.handed_over_term.load(Ordering::Relaxed) == term
+        self.clock.handed_over_term.load(Ordering::Relaxed) >= term
     }
 
     /// Records the commit index in a leader's request.

@@ -439,3 +439,18 @@ fn follower_that_waits_for_disk_space_does_not_block_other_groups_on_its_link() 
     assert!(cluster.wait(pending).iter().all(Result::is_ok));
     assert_eq!(cluster.group(1, other).status().term, term);
 }
+
+#[test]
+fn transfer_in_a_later_term_does_not_renew_a_read_lease() {
+    let mut cluster = Cluster::of_three(141);
+    cluster.write(1);
+    let leader = cluster.leader(PARTITION);
+    cluster.call(leader, |host| async move {
+        let group = host.group(PARTITION).unwrap();
+        let (term, _) = group.read_lease().unwrap();
+        for term in [term.get(), term.get() + 1] {
+            group.hand_over(term);
+            assert_eq!(group.read_lease(), None);
+        }
+    });
+}
