@@ -22,7 +22,8 @@ pub(crate) fn parse(text: &str, root: &str) -> Option<Element> {
 
 /// Names are written back as they are.
 fn has_plain_names(element: &Element) -> bool {
-    !element.name.is_empty()
+    !element.was_simplified
+        && !element.name.is_empty()
         && element.name.bytes().all(|it| it.is_ascii_alphabetic())
         && element.children.iter().all(has_plain_names)
 }
@@ -38,4 +39,15 @@ fn write(element: &Element, xml: &mut Xml) {
         return xml.text(&element.name, element.text.trim());
     }
     xml.element(&element.name, |xml| element.children.iter().for_each(|it| write(it, xml)));
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn document_that_would_read_back_differently_is_rejected() {
+        assert!(super::parse("<A><B>c</B></A>", "A").is_some());
+        for text in ["<A><x:B>c</x:B></A>", "<x:A/>", "<A><B><![CDATA[c]]></B></A>"] {
+            assert_eq!(super::parse(text, "A"), None, "{text}");
+        }
+    }
 }

@@ -15,6 +15,8 @@ pub struct Element {
     pub text: String,
     /// The elements in it.
     pub children: Vec<Self>,
+    /// Whether its name had a prefix, or its text a CDATA section.
+    pub was_simplified: bool,
 }
 
 impl Element {
@@ -42,7 +44,10 @@ impl Element {
                     current.children.push(child);
                 }
                 Event::Text(part) => current.text.push_str(&part.decode().ok()?),
-                Event::CData(part) => current.text.push_str(&part.decode().ok()?),
+                Event::CData(part) => {
+                    current.text.push_str(&part.decode().ok()?);
+                    current.was_simplified = true;
+                }
                 Event::GeneralRef(name) => match name.resolve_char_ref().ok()? {
                     Some(character) => current.text.push(character),
                     None => current.text.push_str(resolve_xml_entity(&name.decode().ok()?)?),
@@ -58,6 +63,7 @@ impl Element {
 
     fn of(tag: &BytesStart<'_>) -> Option<Self> {
         let mut element = Self::named(without_prefix(tag.name().into_inner())?);
+        element.was_simplified = tag.name().prefix().is_some();
         for attribute in tag.attributes().with_checks(false) {
             let attribute = attribute.ok()?;
             if attribute.key.local_name().into_inner() == b"type" {
