@@ -72,6 +72,17 @@ impl Call<'_> {
         })
     }
 
+    /// A message also expires with the queue's `ttl`.
+    fn show(&self, name: &str, mut messages: Vec<Message>) -> Reply {
+        let queue = self.broker.queues().known_queue(self.session, name).ok().flatten();
+        let ttl_ms =
+            queue.and_then(|it| duramen_queue::keys::TTL.millis(&it.settings)?.try_into().ok());
+        for message in &mut messages {
+            headers::limit_ttl(&mut message.record, ttl_ms);
+        }
+        Ok(message::response(StatusCode::OK, &messages))
+    }
+
     fn count(&self) -> Result<usize, Failure> {
         Ok(self.query.number("numofmessages", 1..=limits::RESPONSE_MESSAGES_MAX)?.unwrap_or(1))
     }
@@ -99,7 +110,7 @@ impl Call<'_> {
                 lease: Some((part.receipt(it.id), self.after(part.taken.lease))),
             }));
         }
-        Ok(message::response(StatusCode::OK, &messages))
+        self.show(name, messages)
     }
 
     pub(crate) async fn peek(&self, name: &str) -> Reply {
@@ -126,6 +137,6 @@ impl Call<'_> {
             }
         }
         session.reads().count(bytes);
-        Ok(message::response(StatusCode::OK, &messages))
+        self.show(name, messages)
     }
 }

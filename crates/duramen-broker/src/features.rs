@@ -46,7 +46,7 @@ impl Features {
         let topics = Arc::new(Topics::new(gate(), options.tier.is_some()));
         let users = Arc::new(Users::new(gate()));
         let groups = Arc::new(Groups::new(gate(), options.groups));
-        let queues = Queues::new(gate(), Arc::clone(&log), Arc::clone(&topics));
+        let queues = Queues::new(gate(), Arc::clone(&log), Arc::clone(&topics), options.rules);
         Self {
             transactions: Transactions::new(gate(), Arc::clone(&log), Arc::clone(&groups)),
             schemas: Schemas::new(gate(), Arc::clone(&log)),

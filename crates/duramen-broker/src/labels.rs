@@ -7,14 +7,12 @@ pub mod amqp;
 pub mod pubsub;
 pub mod servicebus;
 
-use duramen_metadata::{
-    DEAD_EXCHANGE, DEAD_TOPIC, Queue, QueueChange, Settings, Topic, is_topic_name,
-};
+pub use duramen_metadata::aliases::topic_name;
+use duramen_metadata::{DEAD_EXCHANGE, DEAD_TOPIC, Queue, QueueChange, Settings, Topic};
 use duramen_topology::labels::{ALTERNATE, BINDING};
 use duramen_topology::names::{self, EXCHANGE_PREFIX};
 use duramen_types::label::{RETIRED, is_set};
 use percent_encoding::percent_decode_str;
-use xxhash_rust::xxh3::xxh3_64;
 
 use crate::access::authorize::{Caller, Operation, Resource, ResourceKind};
 use crate::access::serving_node::ServingNode;
@@ -27,13 +25,13 @@ pub const TEMPORARY: &str = "label.amqp.temporary";
 pub const DELETING: &str = "label.amqp.deleting";
 
 /// Of a topic: the queue for which it was created, and with which it is deleted.
-pub(crate) const CREATED_FOR: &str = "label.created-for-queue";
+pub const CREATED_FOR: &str = "label.created-for-queue";
 
 /// Of a queue: the full name of its Pub/Sub dead-letter topic, which may be deleted and created again.
 pub const DEAD_TOPIC_PATH: &str = "label.pubsub.dead.topic";
 
 /// Whether the caller may give itself any permission. A restore has this one, and writes any label.
-fn is_operator(local: &ServingNode, caller: &Caller) -> bool {
+pub(crate) fn is_operator(local: &ServingNode, caller: &Caller) -> bool {
     local.guard.is_off() || local.guard.allows(caller, Operation::Alter, Resource::Cluster)
 }
 
@@ -158,18 +156,6 @@ pub(crate) fn authorize_topic_labels(
         return Ok(());
     }
     local.guard.authorize_quietly(caller, Operation::Delete, Resource::Topic(name))
-}
-
-/// Returns the topic with the messages of an AMQP queue. Its name starts like that of the queue, so
-/// that a permission for a prefix covers both. Below feature level 9, priorities need several levels.
-#[must_use]
-pub fn topic_name(queue: &str, level: usize) -> String {
-    if level == 0 && is_topic_name(queue) {
-        return queue.to_owned();
-    }
-    let allowed = |it: char| if it.is_ascii_alphanumeric() || ".-".contains(it) { it } else { '_' };
-    let start: String = queue.chars().take(200).map(allowed).collect();
-    format!("{start}.{level}.{:016x}", xxh3_64(queue.as_bytes()))
 }
 
 /// Returns whether a topic was created for a queue of this name.

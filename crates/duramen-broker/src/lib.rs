@@ -88,9 +88,9 @@ pub use log::traffic::Traffic;
 pub use options::{GroupOptions, StartOptions, TierOptions};
 pub use queues::own_topic::OwnedQueue;
 pub use queues::{
-    DeadLetterReport, Explained, HeldSession, JobRequest, MessageId, OutputTopic, PeekPage,
-    PeekRequest, QueueDefinition, QueueEdit, Queues, Receipt, ReceiveRequest, Received, Source,
-    StartedJob, hashed_id, random_id,
+    DeadLetterReport, Explained, HeldSession, JobRequest, MessageId, NewRuleLanguage, OutputTopic,
+    PeekPage, PeekRequest, QueueDefinition, QueueEdit, Queues, Readdress, Receipt, ReceiveRequest,
+    Received, RuleLanguage, Source, StartedJob, hashed_id, random_id,
 };
 pub use schemas::{SchemaError, SchemaReader, Schemas};
 pub use series::Samples;

@@ -18,6 +18,8 @@ pub struct StartOptions {
     pub compaction_bytes_per_second: u64,
     /// The store for the old records of tiered topics, if the node has one.
     pub tier: Option<TierOptions>,
+    /// Without this, no queue has rules.
+    pub rules: Option<crate::NewRuleLanguage>,
 }
 
 /// The options of tiered storage. All nodes of a cluster must use the same store.

@@ -23,6 +23,7 @@ pub(crate) mod permissions;
 mod receive;
 mod request;
 mod resend;
+mod routes;
 mod sessions;
 pub(crate) mod settle;
 pub(crate) mod shared;
@@ -47,6 +48,7 @@ pub use self::jobs::{JobRequest, StartedJob};
 pub use self::lease::{ReceiveRequest, Received};
 pub use self::owners::DeadLetterReport;
 pub use self::receive::{hashed_id, random_id};
+pub use self::routes::{NewRuleLanguage, Readdress, RuleLanguage};
 pub use self::sessions::HeldSession;
 pub use self::settle::OutputTopic;
 pub use self::sources::{MessageId, Source};
@@ -60,14 +62,21 @@ pub struct Queues {
     shared: Arc<NodeQueues>,
     in_memory: Arc<InMemory>,
     history: Arc<history::History>,
+    rules: Option<Arc<dyn RuleLanguage>>,
     /// Limits how many dispatchers read and decompress at the same time.
     rounds: Arc<ComputeSlots>,
 }
 
 impl Queues {
-    pub(crate) fn new(gate: Arc<Gate>, log: Arc<Log>, topics: Arc<Topics>) -> Self {
+    pub(crate) fn new(
+        gate: Arc<Gate>,
+        log: Arc<Log>,
+        topics: Arc<Topics>,
+        rules: Option<NewRuleLanguage>,
+    ) -> Self {
         let rounds = ComputeSlots::new(gate.env.tasks.clone(), limits::ROUNDS_IN_PARALLEL);
         Self {
+            rules: rules.map(|new| new(&gate.env)),
             shared: Arc::new(NodeQueues::new(gate.options.memory)),
             gate,
             log,

@@ -119,6 +119,7 @@ impl Context {
                 shards: None,
                 assignor: &duramen_group::UniformSticky,
             },
+            rules: None,
             compaction_bytes_per_second: 0,
             tier: None,
         };

@@ -13,6 +13,7 @@
 //! commands can affect. It does not check settings, because the known keys and values may differ
 //! between versions of Duramen, while the result of `apply` must not.
 
+pub mod aliases;
 mod balance;
 mod command;
 mod config;

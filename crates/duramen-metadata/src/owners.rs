@@ -1,4 +1,4 @@
-//! The owners of a queue's dead-letter settings and push endpoint.
+//! The owners of a queue's dead-letter settings, push endpoint, forwarding and rules.
 //!
 //! An owner is not a label, because a client can write any label. The node that authorizes a change
 //! names its author in the command.
@@ -28,6 +28,10 @@ pub struct Owners {
     pub dead_exchange: Option<Owner>,
     /// The owner of the endpoint to which messages are pushed.
     pub push: Option<Owner>,
+    /// The last author of the forwarding, from feature level 14.
+    pub forward: Option<Owner>,
+    /// The last author of a rule, from feature level 14.
+    pub rules: Option<Owner>,
 }
 
 impl Owners {
@@ -60,6 +64,8 @@ impl QueueChange {
         [DEAD_TOPIC, DEAD_EXCHANGE, DEAD_ROUTING_KEY, PUSH_ENDPOINT]
             .into_iter()
             .any(|key| self.writes(key))
+            || self.writes_forwarding()
+            || self.sets_rule()
     }
 
     /// Whether the change sets or resets a key.

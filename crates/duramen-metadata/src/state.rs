@@ -145,6 +145,11 @@ impl State {
         if self.level < FeatureLevel::TEN && level >= FeatureLevel::TEN {
             self.labels.insert(POSITION_IDS_UNTIL.to_owned(), POSITION_IDS_PENDING.to_string());
         }
+        if self.level < FeatureLevel::FOURTEEN && level >= FeatureLevel::FOURTEEN {
+            for queue in crate::aliases::converted_queues(self) {
+                self.store_queue(queue);
+            }
+        }
         self.level = self.level.max(level);
         Outcome::LevelFinalized { level: self.level }
     }

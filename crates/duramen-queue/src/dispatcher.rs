@@ -13,7 +13,7 @@ use duramen_types::{LedgerEntry, LedgerId, MetadataIndex, Offset, TopicPartition
 use crate::CacheMemory;
 use crate::call::{Call, Reply, Ticket, WorkerReply};
 use crate::error::{QueueError, ReadError};
-use crate::format::Change;
+use crate::format::{Change, Rule};
 use crate::ledger::Ledger;
 use crate::ledgers::{Ledgers, to_reference};
 use crate::limits::COLD_INTERVAL;
@@ -30,6 +30,8 @@ use crate::sender::{SendOutcome, Sender, Sending};
 pub struct Definitions {
     /// The policy of each queue that reads the partition.
     pub policies: BTreeMap<LedgerId, Arc<Policy>>,
+    /// For the queues that get only the records which match a rule: their rules, ordered by name.
+    pub rules: BTreeMap<LedgerId, Arc<[Rule]>>,
     /// A client has deleted the records before this offset. Their open messages end too.
     pub first_offset: Offset,
     /// The index of that metadata.
@@ -169,6 +171,7 @@ impl Dispatcher {
             offsets: offsets.start.max(self.queues.first_offset)..offsets.end,
             open_messages: self.open_messages,
             outbox_bytes: self.sender.outbox.bytes,
+            unsent: self.sender.unsent(),
             draft: Draft::default(),
             cold_end: partition.cold_end(),
             awaits_tier: false,
@@ -176,7 +179,9 @@ impl Dispatcher {
         };
         let postponed = self.postponed.take_if(|(time, _)| *time <= now.monotonic);
         if let Some(definitions) = self.definitions.take().or(postponed.map(|(_, it)| it)) {
-            self.queues.define(&mut round, definitions.clone())?;
+            if !self.queues.define(&mut round, definitions.clone())? {
+                self.definitions = Some(definitions.clone());
+            }
             self.postponed =
                 round.awaits_tier.then_some((now.monotonic + COLD_INTERVAL, definitions));
         }
@@ -237,7 +242,8 @@ impl Dispatcher {
 }
 
 impl Queues {
-    fn define(&mut self, round: &mut Round<'_>, new: Definitions) -> Result<(), ReadError> {
+    /// Returns `false` if some rules did not fit the entry. The round then has no budget for calls and queues.
+    fn define(&mut self, round: &mut Round<'_>, new: Definitions) -> Result<bool, ReadError> {
         let first_offset = new.first_offset.min(round.offsets.end);
         round.offsets.start = round.offsets.start.max(first_offset);
         self.first_offset = self.first_offset.max(first_offset);
@@ -250,12 +256,22 @@ impl Queues {
         // A recovery of the cluster can lose the deletion of a queue whose ledger is gone. Such a
         // queue begins again. Older metadata may only lack the deletion so far.
         let is_current = new.index.get() >= self.newest.get();
+        let mut is_complete = true;
         for (id, policy) in new.policies {
+            let rules = new.rules.get(&id).map(|it| &**it);
+            let forwards = policy.forward.is_some();
+            let must_wait = rules.is_some() && !round.has_budget(Phase::Prepare);
+            let mut from = round.offsets.end;
             if let Some(ledger) = self.inherited.remove(&id) {
                 let queue = Queue::new(id, Arc::unwrap_or_clone(ledger), &policy, round.now);
                 self.running.insert(id, Box::new(queue));
                 self.wake(id, round.now.monotonic);
             } else if id > self.newest || (is_current && !self.running.contains_key(&id)) {
+                if must_wait {
+                    is_complete = false;
+                    continue;
+                }
+                from = Offset::ZERO;
                 let Ok(start) = round.locate_cold(policy.start) else { continue };
                 self.newest = self.newest.max(id);
                 self.running.insert(id, Box::new(Queue::begin(round, id, &policy, start)?));
@@ -264,7 +280,14 @@ impl Queues {
                 }
             }
             let Some(queue) = self.running.get_mut(&id) else { continue };
-            if queue.messages.define(policy, first_offset, round.now) {
+            let is_changed = queue.messages.define(policy, first_offset, round.now);
+            let has_routing = queue.messages.ledger.routing.has(rules, forwards);
+            if !has_routing && must_wait {
+                is_complete = false;
+            } else if !has_routing {
+                queue.messages.define_routing(round, rules, from);
+            }
+            if is_changed || !has_routing {
                 self.wake(id, round.now.monotonic);
             }
         }
@@ -276,7 +299,7 @@ impl Queues {
             self.newest = LedgerId::new(new.index.get());
             round.write(Change::Metadata(new.index));
         }
-        Ok(())
+        Ok(is_complete)
     }
 
     fn execute(

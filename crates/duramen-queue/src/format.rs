@@ -53,6 +53,29 @@ pub(crate) enum LedgerChange {
     Unmark(Offset),
     /// Names the user for whom jobs write; empty for none. Needs feature level 14.
     Sponsor(Bytes),
+    /// Replaces the routing. Needs feature level 14.
+    Routing(Box<Routing>),
+}
+
+/// The offsets to which the rules and the forwarding of a queue apply.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Routing {
+    /// From here on, a record must match a rule.
+    pub(crate) rules_from: Option<Offset>,
+    /// Ordered by name.
+    pub(crate) rules: Vec<(Rule, Range<Offset>)>,
+    pub(crate) forward_from: Option<Offset>,
+}
+
+/// Selects records for a queue. [`Routes`](crate::Routes) knows its language.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rule {
+    /// Unique in its queue.
+    pub name: String,
+    /// Its filter and its action.
+    pub text: String,
+    /// Whether it makes a changed copy.
+    pub has_action: bool,
 }
 
 /// Marks some of the 64 offsets from `64 * number` on. The lowest bit is the first offset.
@@ -227,7 +250,7 @@ pub enum End {
     Dropped,
     /// A user canceled it.
     Canceled,
-    /// A job sent it to another topic.
+    /// It was forwarded, or a job sent it to another topic.
     Moved,
 }
 

@@ -28,6 +28,9 @@ pub const DEAD_CAUSE: &str = "dead-cause";
 /// In the copy of a dead letter: the last error that a worker reported.
 pub const DEAD_ERROR: &str = "dead-error";
 
+/// How often a message was forwarded.
+pub const HOPS: &str = "duramen-hops";
+
 /// The headers that say when a message may be delivered.
 pub const TIMING: [&str; 5] = [DELAY, DELIVER_AT, POSTPONE, TTL, IMMEDIATE];
 
@@ -35,7 +38,7 @@ pub const TIMING: [&str; 5] = [DELAY, DELIVER_AT, POSTPONE, TTL, IMMEDIATE];
 /// application's attribute with such a name.
 #[must_use]
 pub fn controls_delivery(name: &str) -> bool {
-    TIMING.contains(&name) || matches!(name, PRIORITY | MESSAGE_ID)
+    TIMING.contains(&name) || matches!(name, PRIORITY | MESSAGE_ID | HOPS)
 }
 
 /// Whether a header controls the delivery, or describes a dead letter. A listener that shows the origin
@@ -61,6 +64,26 @@ pub fn dead_source(record: &PlainRecord) -> Option<&str> {
 pub fn renew(record: &mut PlainRecord, id: String) {
     record.headers.retain(|(name, _)| name == PRIORITY || !is_reserved(name));
     record.set_header(MESSAGE_ID, id);
+}
+
+/// Returns a record's own time to live.
+pub fn ttl_ms(record: &PlainRecord) -> Option<i64> {
+    millis(record, TTL).filter(|ttl| *ttl > 0)
+}
+
+/// Gives a record the time to live of its topic or queue, unless its own is shorter.
+pub fn limit_ttl(record: &mut PlainRecord, ttl_ms_max: Option<i64>) {
+    if let Some(most) = ttl_ms_max
+        && ttl_ms(record).is_none_or(|own| own > most)
+    {
+        record.set_header(TTL, most.to_string());
+    }
+}
+
+/// Removes the delay from the copy of a message that is due. Its time to live begins again.
+pub(crate) fn make_due(record: &mut PlainRecord) {
+    record.timestamp = record.timestamp.saturating_add_millis(postponement(record).unwrap_or(0));
+    record.headers.retain(|(name, _)| name == TTL || !TIMING.contains(&name.as_str()));
 }
 
 pub(crate) fn parse_reply_address(address: &str) -> Option<(NodeId, u64)> {

@@ -101,6 +101,17 @@ pub const LEASES: Key<&str> = key("leases", "lenient", "lenient or strict");
 /// The settings that need feature level 12.
 pub const OF_LEVEL_TWELVE: [&str; 2] = [SESSIONS.name(), LEASES.name()];
 
+/// The topic that gets the new messages instead of workers. Needs feature level 14.
+pub const FORWARD: Key<String> = key("forward", "none", "none or the name of a topic");
+
+/// Returns the topic of [`FORWARD`]. The prefix `topic:` allows one that is named `none`.
+pub fn forward_topic(settings: &BTreeMap<String, String>) -> Option<&str> {
+    match FORWARD.text(settings) {
+        "none" => None,
+        text => Some(text.strip_prefix("topic:").unwrap_or(text)),
+    }
+}
+
 impl<T: fmt::Display> Key<T> {
     /// Returns the key as users write it.
     #[must_use]

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::duplicate_marks::DuplicateMarks;
 use crate::format::{
-    AttachmentKind, DeadCause, End, Job, JobAction, LedgerChange, Message, Origin, Place, Run,
-    State, WorkerId,
+    AttachmentKind, DeadCause, End, Job, JobAction, LedgerChange, Message, Origin, Place, Routing,
+    Run, State, WorkerId,
 };
 use crate::limits::SESSION_WEIGHT;
 use crate::offset_map::OffsetMap;
@@ -35,12 +35,18 @@ pub(crate) struct Ledger {
     pub(crate) deferred: OffsetMap<()>,
     pub(crate) sessions: Sessions,
     pub(crate) marks: DuplicateMarks,
+    pub(crate) routing: Routing,
+    /// The size of the routing in open messages.
+    pub(crate) rules_load: usize,
 }
 
 impl Ledger {
     /// The ledger's size in open messages.
     pub(crate) fn load(&self) -> usize {
-        self.messages.len() + SESSION_WEIGHT * self.sessions.all.len() + self.marks.blocks().len()
+        self.messages.len()
+            + SESSION_WEIGHT * self.sessions.all.len()
+            + self.marks.blocks().len()
+            + self.rules_load
     }
 
     /// Applies a change. An `Attach` must be converted to `Attached` first, because only the caller
@@ -49,7 +55,10 @@ impl Ledger {
         match change {
             LedgerChange::Begin(origin) => {
                 let (origin, totals) = (*origin, self.totals);
+                let routing = std::mem::take(&mut self.routing).after_reset();
                 *self = Self {
+                    rules_load: routing.load(),
+                    routing,
                     origin,
                     frontier: origin.offset,
                     totals,
@@ -87,6 +96,10 @@ impl Ledger {
             LedgerChange::Mark(block) => self.marks.add(*block),
             LedgerChange::Unmark(offset) => self.marks.remove_blocks_before(*offset),
             LedgerChange::Job(job) => self.job = Some(job.clone()),
+            LedgerChange::Routing(routing) => {
+                self.routing = Routing::clone(routing);
+                self.rules_load = routing.load();
+            }
             LedgerChange::Sponsor(user) => self.sponsor = user.clone(),
             LedgerChange::Session(key, session) => self.sessions.replace(*key, session),
             LedgerChange::Attached(slot, AttachmentKind::State, place) => {
@@ -114,6 +127,11 @@ impl Ledger {
         );
     }
 
+    /// Returns the routing, unless it is empty, as it is below feature level 14.
+    pub(crate) fn stored_routing(&self) -> Option<Box<Routing>> {
+        (self.routing != Routing::default()).then(|| Box::new(self.routing.clone()))
+    }
+
     /// Returns the changes that rebuild this ledger.
     pub(crate) fn snapshot(&self) -> impl Iterator<Item = LedgerChange> {
         let totals = self.totals.iter().filter(|(_, count)| *count > 0);
@@ -127,6 +145,7 @@ impl Ledger {
             .chain(totals.map(|(end, count)| LedgerChange::Count(end, count)))
             .chain(self.job.clone().map(LedgerChange::Job))
             .chain((!self.sponsor.is_empty()).then(|| LedgerChange::Sponsor(self.sponsor.clone())))
+            .chain(self.stored_routing().map(LedgerChange::Routing))
             .chain(self.active.map(LedgerChange::Active))
             .chain(recalled.map(move |at| LedgerChange::Set(Run::one(at), deferred)))
             .chain(messages.map(|(at, message)| LedgerChange::Set(Run::one(at), *message)))

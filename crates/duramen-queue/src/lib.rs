@@ -10,7 +10,8 @@
 //! not examined ─┬─ filtered, duplicate or expired ────────▶ ended
 //!               ├─ delayed ───────────────────────────────▶ waiting ─── due ──▶ ready
 //!               └─ otherwise ─────────────────────────────▶ ready
-//! ready ─────────── delivered ────────────────────────────▶ leased    deliveries + 1
+//! ready ────────┬─ delivered ─────────────────────────────▶ leased    deliveries + 1
+//!               └─ forwarded ─────────────────────────────▶ ended
 //! leased ───────┬─ done ──────────────────────────────────▶ ended
 //!               ├─ released ──────────────────────────────▶ ready
 //!               ├─ retry, or the lease expires ───────────▶ waiting   failures + 1
@@ -43,6 +44,8 @@ mod queue;
 mod records;
 mod report;
 mod round;
+mod routes;
+mod routing;
 mod sender;
 mod session_call;
 mod sessions;
@@ -59,7 +62,7 @@ pub use call::{
 pub use dispatcher::{Decisions, Definitions, Dispatcher};
 pub use error::{DecodeError, QueueError, ReadError};
 pub use filter::Filter;
-pub use format::{DeadCause, End, Job, JobAction, JobState, Resend, Selection};
+pub use format::{DeadCause, End, Job, JobAction, JobState, Resend, Rule, Selection};
 pub use history::{Event, History};
 pub use ledger::Totals;
 pub use ledgers::{Ledgers, Needed};
@@ -67,5 +70,6 @@ pub use memory::MemoryQueue;
 pub use partition::{Destination, Now, Partition, Sponsor, StoredBatches};
 pub use policy::{Policy, SETTINGS, Setting, Start};
 pub use report::{Counted, Explanation, Length, Page, Peeked, Reason, Status, Summary};
+pub use routes::{Candidate, Hop, Routes, Selected};
 pub use sender::{SendOutcome, Sending};
 pub use session_call::{Accept, Granted, SessionAction, SessionCall, SessionLock, SessionReply};

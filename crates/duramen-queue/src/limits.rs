@@ -186,3 +186,23 @@ pub(crate) const ENDED_LOCKS: usize = 4_096;
 
 /// How often a queue checks whether the tier has delivered its records.
 pub const COLD_INTERVAL: Duration = Duration::from_millis(20);
+
+/// How often a message is forwarded, as in Service Bus. This ends cycles.
+pub const FORWARD_HOPS: i64 = 4;
+
+/// Unsent outputs for one topic above which forwarding to it waits: two requests.
+pub(crate) const FORWARDED_BYTES: u64 = 4 * SEND_BYTES as u64;
+
+/// Bytes of rules that take at most as much of the log start as an open message.
+pub(crate) const RULE_BYTES_PER_MESSAGE: usize = 100;
+
+/// Size of a queue's rules in open messages, with the former ones that its backlog needs: eight times
+/// what its labels can hold.
+pub(crate) const RULES_LOAD: usize = 8 * duramen_types::label::BYTES_MAX / RULE_BYTES_PER_MESSAGE;
+
+/// Above this many open messages in the partition, only current rules are added. The 64 MiB of a
+/// cluster's labels still fit.
+pub(crate) const ROOM_FOR_RULES: usize = DECODED_MESSAGES_MAX - 700_000;
+
+/// The work of rules that counts as one request. It takes about a millisecond.
+pub(crate) const RULE_WORK_PER_REQUEST: usize = 256 << 10;

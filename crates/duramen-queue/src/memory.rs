@@ -131,6 +131,8 @@ impl Log {
     }
 }
 
+impl crate::Routes for Log {}
+
 impl Partition for Log {
     fn name(&self) -> (&str, PartitionId) {
         ("", PartitionId::ZERO)

@@ -22,6 +22,8 @@ pub(crate) struct Route {
     pub(crate) unsent: VecDeque<Place>,
     /// Number of those entries that the current request covers; 0 if there is no request.
     pub(crate) sending: usize,
+    /// Size of the unsent outputs.
+    pub(crate) bytes: u64,
 }
 
 impl Outbox {
@@ -36,11 +38,14 @@ impl Outbox {
                 let bytes = before.saturating_add(place.bytes);
                 route.unsent.push_back(Place { bytes, ..place });
                 self.bytes += u64::from(bytes - before);
+                route.bytes += u64::from(bytes - before);
             }
             RouteChange::Producer(id, sequence) => route.producer = Some((id, sequence)),
             RouteChange::Send(entries) => route.sending = entries.min(route.unsent.len()),
             RouteChange::Sent(records) => {
-                self.bytes -= bytes_of(route.unsent.drain(..std::mem::take(&mut route.sending)));
+                let sent = bytes_of(route.unsent.drain(..std::mem::take(&mut route.sending)));
+                self.bytes -= sent;
+                route.bytes -= sent;
                 route.producer = route.producer.map(|(id, next)| (id, next.advance(records)));
             }
             RouteChange::Delete => {

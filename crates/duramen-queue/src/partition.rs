@@ -12,9 +12,10 @@ use duramen_types::{
 
 use crate::call::Ticket;
 use crate::error::ReadError;
+use crate::routes::Routes;
 
 /// The committed log of a partition. Reads may block. They return nothing for trimmed parts.
-pub trait Partition {
+pub trait Partition: Routes {
     /// The topic's name and the partition's number.
     fn name(&self) -> (&str, PartitionId);
 
@@ -105,13 +106,19 @@ pub trait Partition {
     fn charge_copy(&self, sponsor: Sponsor<'_>, bytes: usize);
 }
 
-/// The user whose permissions and quota apply to the copy of a dead letter.
+/// The user whose permissions and quota apply to a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sponsor<'a> {
     /// The owner of the setting `dead.letters` of the queue with this name.
     Owner(&'a str),
     /// The name of a queue, and the [user](Partition::user_of) who has started its running job.
     Job(&'a str, &'a [u8]),
+    /// Like `Job`, if the record has named the destination. The user must also be allowed to see that queue.
+    Return(&'a str, &'a [u8]),
+    /// The owner of the setting `forward` of the queue with this name. [`Routes::next_hop`] checks its permissions.
+    Forward(&'a str),
+    /// The last author of a rule of the queue with this name. [`Routes::topic_for_copies`] checks the permissions.
+    Rules(&'a str),
 }
 
 /// The record batches of one log entry.

@@ -31,7 +31,7 @@ pub struct Setting {
 }
 
 /// All settings. `docs/use/queues.md` explains them.
-pub const SETTINGS: [Setting; 21] = [
+pub const SETTINGS: [Setting; 22] = [
     keys::START.setting,
     keys::LEASE.setting,
     keys::MAX_DELIVERIES.setting,
@@ -53,6 +53,7 @@ pub const SETTINGS: [Setting; 21] = [
     keys::WORKER_TIMEOUT.setting,
     keys::SESSIONS.setting,
     keys::LEASES.setting,
+    keys::FORWARD.setting,
 ];
 
 /// A number of failures that no message reaches.
@@ -136,6 +137,8 @@ pub struct Policy {
     pub(crate) is_strict: bool,
     /// Whether a dead letter ends with its copy.
     pub moves_dead_letters: bool,
+    /// The topic that gets the messages instead of workers.
+    pub forward: Option<String>,
 }
 
 impl Policy {
@@ -155,6 +158,9 @@ impl Policy {
         let policy = Self {
             moves_dead_letters,
             queue: queue.to_owned(),
+            forward: get.value(keys::FORWARD, |text| {
+                (!text.is_empty()).then(|| keys::forward_topic(settings).map(str::to_owned))
+            })?,
             start: get.value(keys::START, start)?,
             lease: get.value(keys::LEASE, lease)?,
             failures_max: get.value(keys::MAX_DELIVERIES, failures)?,
@@ -244,7 +250,7 @@ impl Policy {
 
     /// Returns when the shorter of the record's and the queue's time to live ends.
     pub(crate) fn expiry(&self, stored: &StoredRecord) -> Option<Timestamp> {
-        let own = headers::millis(&stored.record, headers::TTL).filter(|ttl| *ttl > 0);
+        let own = headers::ttl_ms(&stored.record);
         let ttl = own.into_iter().chain(self.ttl_ms).min()?;
         let postponed = headers::postponement(&stored.record).unwrap_or(0);
         Some(stored.append_time.saturating_add_millis(ttl.saturating_add(postponed)))

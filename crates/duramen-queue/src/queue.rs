@@ -12,6 +12,7 @@ mod duplicates;
 mod examine;
 mod expiry;
 mod explain;
+mod forward;
 mod index;
 mod inspect;
 mod keys;
@@ -21,6 +22,7 @@ mod messages;
 mod mover;
 mod ready;
 mod roster;
+mod rules;
 mod series;
 mod session_waiters;
 mod settle;
@@ -34,6 +36,7 @@ use std::time::Duration;
 use duramen_types::{LedgerId, Offset};
 
 use self::claim::Claims;
+use self::forward::Forwarder;
 use self::locks::Locks;
 use self::messages::Messages;
 use self::mover::Mover;
@@ -57,6 +60,7 @@ pub(crate) struct Queue {
     sessions: Sessions,
     claims: Claims,
     mover: Mover,
+    forwarder: Forwarder,
 }
 
 /// Why a call failed.
@@ -77,6 +81,7 @@ impl Queue {
             timer: None,
             waiters: Waiters::default(),
             claims: Claims::default(),
+            forwarder: Forwarder::default(),
         }
     }
 
@@ -234,6 +239,8 @@ impl Queue {
         self.mover.copy_dead_letters(&mut self.messages, round)?;
         self.messages.expire_dead_letters(round);
         self.mover.run_job(&mut self.messages, round)?;
+        self.forwarder.run(&mut self.messages, round)?;
+        self.messages.follow_rules(round)?;
         self.enforce_limits(round)?;
         if let Err(needs_session) = self.messages.check_sessions(false) {
             self.waiters.reject_all(round, &needs_session);
@@ -258,6 +265,8 @@ impl Queue {
             self.waiters.due(&self.messages, round),
             self.messages.expiry_due(round),
             self.claims.due(),
+            self.messages.copies_due(round),
+            self.forwarder.due(&self.messages, round),
             self.sessions.due(&self.messages, round),
             round.awaits_tier.then(|| round.now.monotonic + limits::COLD_INTERVAL),
         ];
@@ -285,6 +294,8 @@ impl Queue {
         !self.waiters.is_empty()
             || self.messages.policy.looks_ahead()
             || self.sessions.has_calls()
+            || self.messages.policy.forward.is_some()
+            || self.messages.awaits_copies()
             || (self.messages.policy.keeps_expired && self.messages.index.ready.is_empty())
     }
 }

@@ -1,11 +1,12 @@
 //! One round of a dispatcher: collects the changes for its entry, and limits its work.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::task::Poll;
 
 use duramen_env::planted::{Planted, is_planted};
 use duramen_record::PlainRecord;
-use duramen_types::{FeatureLevel, LedgerId, Offset, TopicPartition};
+use duramen_types::{FeatureLevel, LedgerId, Offset, TopicId, TopicPartition};
 
 use crate::call::{Reply, Ticket, WorkerReply};
 use crate::error::{QueueError, ReadError};
@@ -37,6 +38,8 @@ pub(crate) struct Round<'a> {
     pub(crate) open_messages: usize,
     /// Size of the unsent outputs, including those of this round.
     pub(crate) outbox_bytes: u64,
+    /// The same for each topic that has some.
+    pub(crate) unsent: BTreeMap<TopicId, u64>,
     pub(crate) draft: Draft,
     /// See [`Partition::cold_end`].
     pub(crate) cold_end: Offset,
@@ -118,6 +121,7 @@ impl Round<'_> {
             Change::Ledger(_, LedgerChange::Sponsor(user)) => 1 + user.len() / 64,
             Change::Ledger(_, LedgerChange::Job(job)) => 8 + job.selection.filter.len() / 64,
             Change::Ledger(_, LedgerChange::Session(_, it)) => 1 + it.name.len() / 64,
+            Change::Ledger(_, LedgerChange::Routing(it)) => 2 + 2 * it.load(),
             _ => 1,
         });
         self.draft.changes.push(change);
@@ -132,10 +136,18 @@ impl Round<'_> {
         self.outbox_bytes < limits::OUTBOX_BYTES_MAX
     }
 
+    /// Topics that are behind leave most of the second half of the outbox to the others.
+    pub(crate) fn has_room_to_forward(&self, topic: TopicId) -> bool {
+        let is_crowded = self.outbox_bytes >= limits::OUTBOX_BYTES_MAX / 2;
+        let most = if is_crowded { limits::FORWARDED_BYTES / 16 } else { limits::FORWARDED_BYTES };
+        self.has_outbox_room() && self.unsent.get(&topic).is_none_or(|bytes| *bytes < most)
+    }
+
     pub(crate) fn output(&mut self, destination: TopicPartition, record: PlainRecord) {
         let bytes = record.memory_bytes();
         self.spend(bytes.div_ceil(64));
         self.outbox_bytes += bytes as u64;
+        *self.unsent.entry(destination.topic).or_default() += bytes as u64;
         self.draft.contents.outputs.entry(destination).or_default().push(record);
     }
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::{Bytes, BytesMut};
 use duramen_env::planted::{Planted, is_planted};
 use duramen_record::{BatchBuilder, BuildError, Compression, PlainRecord, ProducerStamp};
-use duramen_types::{ProducerEpoch, ProducerId, Sequence, TopicPartition};
+use duramen_types::{ProducerEpoch, ProducerId, Sequence, TopicId, TopicPartition};
 
 use crate::error::ReadError;
 use crate::format::{Change, RouteChange};
@@ -43,6 +43,10 @@ pub(crate) struct Sender {
     pub(crate) outbox: Outbox,
     /// Destinations that wait for their turn.
     line: VecDeque<TopicPartition>,
+    /// Destinations that wait for another attempt. They get half of the requests, so that they cannot hold up the others.
+    failed: VecDeque<TopicPartition>,
+    /// Those of them with a request in flight.
+    retried: BTreeSet<TopicPartition>,
     /// Destinations that wait or have a request in flight.
     active: BTreeSet<TopicPartition>,
     /// Number of records in each request in flight.
@@ -58,7 +62,15 @@ impl Sender {
         let unsent = outbox.routes.iter().filter(|(_, route)| !route.unsent.is_empty());
         let active: BTreeSet<_> = unsent.map(|(destination, _)| *destination).collect();
         let line = active.iter().copied().collect();
-        Self { outbox, line, active, in_flight: BTreeMap::new(), outcomes: Vec::new() }
+        Self {
+            outbox,
+            line,
+            active,
+            failed: VecDeque::new(),
+            retried: BTreeSet::new(),
+            in_flight: BTreeMap::new(),
+            outcomes: Vec::new(),
+        }
     }
 
     /// Adds committed outputs.
@@ -71,7 +83,31 @@ impl Sender {
 
     pub(crate) fn has_work(&self) -> bool {
         !self.outcomes.is_empty()
-            || (!self.line.is_empty() && self.in_flight.len() < limits::SENDS_IN_FLIGHT)
+            || ((!self.line.is_empty() || self.may_retry())
+                && self.in_flight.len() < limits::SENDS_IN_FLIGHT)
+    }
+
+    /// Returns the size of the unsent outputs for each topic.
+    pub(crate) fn unsent(&self) -> BTreeMap<TopicId, u64> {
+        let mut unsent = BTreeMap::new();
+        for to in &self.active {
+            *unsent.entry(to.topic).or_default() +=
+                self.outbox.routes.get(to).map_or(0, |it| it.bytes);
+        }
+        unsent
+    }
+
+    fn may_retry(&self) -> bool {
+        !self.failed.is_empty() && self.retried.len() < limits::SENDS_IN_FLIGHT / 2
+    }
+
+    fn next_destination(&mut self) -> Option<TopicPartition> {
+        if !self.may_retry() {
+            return self.line.pop_front();
+        }
+        let next = self.failed.pop_front();
+        self.retried.extend(next);
+        next
     }
 
     /// Records the outcomes of earlier requests and returns the next ones.
@@ -81,7 +117,7 @@ impl Sender {
         }
         let mut requests = Vec::new();
         while self.in_flight.len() < limits::SENDS_IN_FLIGHT
-            && let Some(destination) = self.line.pop_front()
+            && let Some(destination) = self.next_destination()
         {
             requests.push(Sending { destination, batches: self.start(round, destination)? });
         }
@@ -90,13 +126,14 @@ impl Sender {
 
     fn complete(&mut self, round: &mut Round<'_>, to: TopicPartition, outcome: SendOutcome) {
         let Some(records) = self.in_flight.remove(&to) else { return };
+        self.retried.remove(&to);
         match outcome {
             SendOutcome::Stored => self.write(round, to, RouteChange::Sent(records)),
             SendOutcome::NewProducer(id) => {
                 self.write(round, to, RouteChange::Producer(id, Sequence::ZERO));
             }
             SendOutcome::Deleted => self.write(round, to, RouteChange::Delete),
-            SendOutcome::Failed => {}
+            SendOutcome::Failed => return self.failed.push_back(to),
         }
         if self.outbox.routes.get(&to).is_some_and(|route| !route.unsent.is_empty()) {
             return self.line.push_back(to);

@@ -170,7 +170,12 @@ fn check_settings(nodes: &[SurveyedNode], findings: &mut Findings) {
             Some(refusal) if is_route => {
                 (checks::ROUTE_SUSPENDED, format!("{queue}: {setting}: {refusal}"))
             }
-            None if is_route => (checks::ROUTE_UNCHECKED, format!("{queue}: {setting}")),
+            Some(refusal) if setting.starts_with("forward=") => {
+                (checks::FORWARDING_HELD, format!("{queue}: {setting}: {refusal}"))
+            }
+            None if is_route || setting.starts_with("forward=") => {
+                (checks::ROUTE_UNCHECKED, format!("{queue}: {setting}"))
+            }
             Some(refusal) => (checks::DEAD_LETTERS_HELD, format!("{queue}: {setting}: {refusal}")),
             None => (checks::DEAD_LETTER_OWNER, format!("{queue}: {setting}")),
         };

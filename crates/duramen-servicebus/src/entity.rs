@@ -24,6 +24,10 @@ pub(crate) const NAME: &str = duramen_queue::keys::SERVICE_BUS_NAME;
 /// Of a topic: the longest time to live of its messages, in milliseconds.
 pub(crate) const TOPIC_TTL: &str = "label.servicebus.ttl";
 
+pub(crate) fn topic_ttl_ms(topic: &duramen_metadata::Topic) -> Option<i64> {
+    topic.settings.get(TOPIC_TTL)?.parse().ok()
+}
+
 /// Returns the path in an address, which may be a URL.
 pub(crate) fn path_of(address: &str) -> String {
     let Some((_, rest)) = address.split_once("://") else {
@@ -136,6 +140,11 @@ impl Entity {
 
     pub(crate) fn name(&self) -> &str {
         &self.queue.name
+    }
+
+    /// Whether it also forwarded below feature level 14.
+    pub(crate) fn is_converted(&self) -> bool {
+        self.queue.settings.contains_key(duramen_metadata::aliases::CONVERTED)
     }
 
     /// Whether this is the dead-letter queue of another entity.

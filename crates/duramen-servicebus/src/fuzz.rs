@@ -168,7 +168,7 @@ const RULE: &str = r#"{"if":{"sql":["'ab' LIKE 'a%' ESCAPE '!' AND -@n * 2.5 NOT
 
 fn rule(bytes: &[u8]) -> Verdict {
     let label = (crate::rules::default_label().0, String::from_utf8_lossy(bytes).into_owned());
-    let rules = Rules::of(&[label].into());
+    let rules = Rules::parse(crate::rules::format::texts(&[label].into()));
     let message = Message::default();
     let mut evaluation = Evaluation::new(&Fixed);
     let rule =

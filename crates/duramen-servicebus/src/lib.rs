@@ -28,3 +28,4 @@ mod transaction;
 mod work;
 
 pub use node::guest;
+pub use rules::language::rule_language;

@@ -1,5 +1,6 @@
 //! A message, and its sections on the wire. The body stays encoded.
 
+pub(crate) mod recipients;
 mod record;
 mod shown;
 

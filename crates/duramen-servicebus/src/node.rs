@@ -23,7 +23,7 @@ pub fn guest(env: &Env, broker: &Arc<Broker>, creates_entities: bool) -> Arc<dyn
         env: env.clone(),
         broker: Arc::clone(broker),
         creates_entities,
-        rules: Mutex::default(),
+        rules: rules::Cache::default(),
         turns: Turns::default(),
         memory: Arc::new(Mutex::new(Account::open(broker.client_memory()).empty())),
     })
@@ -33,7 +33,7 @@ pub(crate) struct Node {
     pub(crate) env: Env,
     pub(crate) broker: Arc<Broker>,
     pub(crate) creates_entities: bool,
-    pub(crate) rules: Mutex<rules::Cache>,
+    pub(crate) rules: rules::Cache,
     pub(crate) turns: Turns,
     memory: Arc<Mutex<Charge>>,
 }

@@ -1,8 +1,6 @@
-//! Decides which records a message becomes, when it is sent.
-//!
-//! A topic stores a message once. If rules keep it from some subscriptions, its headers name the others,
-//! and their queues filter by these. So a changed rule does not affect the backlog.
+//! Turns the messages of a send into records of the entity that it names.
 
+mod before_finalize;
 mod routed;
 mod target;
 
@@ -11,31 +9,20 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duramen_broker::Session;
-use duramen_env::Boxed;
-use duramen_env::panics::lock;
-use duramen_metadata::Queue;
-use duramen_queue::limits::SESSION_NAME_BYTES_MAX;
+
+use duramen_metadata::{Queue, Topic};
 
 pub(crate) use self::routed::Routed;
 use self::target::Target;
 pub(crate) use self::target::Targets;
-use crate::entity::{SUBSCRIPTIONS, TOPIC_TTL};
-use crate::error::{Condition, Failure};
+use crate::entity::topic_ttl_ms;
+use crate::error::Failure;
 use crate::format::Budget;
-use crate::limits::{LOOKUP_WORK, VALUES_MAX};
-use crate::message::{Message, Payload};
+use crate::limits::VALUES_MAX;
+use crate::message::{Message, Payload, recipients};
 use crate::node::Node;
-use crate::rules::{Evaluation, Program, Rules};
+
 use crate::work::{self, Work};
-
-/// Marks a record that is only for the subscriptions that have a header with [`TO`] and their name.
-const ROUTED: &str = "servicebus-routed";
-const TO: &str = "servicebus-to.";
-
-/// Returns the filter of a subscription's queue.
-pub(crate) fn filter_of(subscription: &str) -> String {
-    format!("!exists header.{ROUTED} || exists header.{TO}{subscription}")
-}
 
 /// Routes the messages that one call sends to one entity.
 pub(crate) struct Router<'a, 'w> {
@@ -59,7 +46,18 @@ impl<'a, 'w> Router<'a, 'w> {
         let node = &*work.client().node;
         let mut targets = Targets::new(node, user);
         let first = targets.first(path).await?;
+        if targets.is_direct {
+            first.await_routing(node).await?;
+        }
         Ok(Self { node, user, work, targets, first, records: Routed::default(), sent_key: None })
+    }
+
+    /// Returns the topic that stores scheduled messages, and whether their numbers must say so.
+    pub(crate) fn schedule_topic(&mut self) -> Result<(Arc<Topic>, bool), Failure> {
+        if self.targets.is_direct {
+            return Ok((Arc::clone(&self.first.topic), self.first.is_converted()));
+        }
+        Ok((self.targets.final_topic(Arc::clone(&self.first))?, false))
     }
 
     /// See [`Work::begin_transfer`].
@@ -93,7 +91,14 @@ impl<'a, 'w> Router<'a, 'w> {
             self.hold(budget.memory_bytes()).await?;
             let message = message?;
             self.sent_key.clone_from(&message.properties.group_id);
-            self.add(&first, &message, 0).await?;
+            if self.targets.is_direct {
+                if !first.forwards() {
+                    first.check_session(&message)?;
+                }
+                self.store(&first, &message, None).await?;
+            } else {
+                self.add(&first, &message, 0).await?;
+            }
             self.work.held_bytes -= budget.memory_bytes();
         }
         Ok(())
@@ -109,134 +114,20 @@ impl<'a, 'w> Router<'a, 'w> {
         self.spend(work::of_memory(bytes)).await
     }
 
-    async fn add(
-        &mut self,
-        target: &Target,
-        message: &Message,
-        hops: usize,
-    ) -> Result<(), Failure> {
-        if let Some(next) = self.targets.next_hop(target.queue.as_deref(), hops)? {
-            return self.forward(&next, message, hops).await;
-        }
-        let is_named = message
-            .properties
-            .group_id
-            .as_ref()
-            .is_some_and(|it| it.len() <= SESSION_NAME_BYTES_MAX);
-        if hops == 0 && !is_named && target.requires_sessions {
-            return Err(Condition::NotAllowed.because(format!("the entity requires sessions, so a message needs a SessionId of at most {SESSION_NAME_BYTES_MAX} bytes")));
-        }
-        let before = self.records.len();
-        let mut recipients = Vec::new();
-        for queue in &target.subscriptions {
-            let (rules, work) = self.rules_of(queue);
-            // The cache may drop them while they are in use.
-            self.work.held_bytes += rules.memory_bytes;
-            self.spend(work).await?;
-            if self.apply(target, queue, &rules, message, hops).await? {
-                recipients.push(&**queue);
-            }
-            self.work.held_bytes -= rules.memory_bytes;
-        }
-        let is_needed = !recipients.is_empty() || target.has_other_readers || target.is_compacted;
-        if !is_needed && self.records.len() > before {
-            return Ok(());
-        }
-        let is_for_all = recipients.len() == target.subscriptions.len();
-        self.store(target, message, (!is_for_all).then_some(&recipients)).await
-    }
-
-    fn forward<'f>(
-        &'f mut self,
-        next: &'f Target,
-        message: &'f Message,
-        hops: usize,
-    ) -> Boxed<'f, Result<(), Failure>> {
-        Box::pin(self.add(next, message, hops + 1))
-    }
-
-    /// Returns the rules of a subscription, and the work of finding or parsing them.
-    fn rules_of(&self, queue: &Arc<Queue>) -> (Arc<Rules>, usize) {
-        if let Some(rules) = lock(&self.node.rules).get(queue) {
-            return (rules, LOOKUP_WORK);
-        }
-        let rules = Arc::new(Rules::of(&queue.settings));
-        lock(&self.node.rules).insert(queue, &rules, || self.node.env.random.next_u64());
-        (rules, LOOKUP_WORK * duramen_types::label::bytes(&queue.settings))
-    }
-
-    /// Adds what a subscription copies and forwards. Returns whether it gets the topic's own record.
-    async fn apply(
-        &mut self,
-        target: &Target,
-        queue: &Queue,
-        rules: &Rules,
-        message: &Message,
-        hops: usize,
-    ) -> Result<bool, Failure> {
-        let mut is_recipient = false;
-        for rule in &rules.filters {
-            if self.matches(rule, message).await? {
-                match self.targets.next_hop(Some(queue), hops)? {
-                    Some(next) => self.forward(&next, message, hops).await?,
-                    None => is_recipient = true,
-                }
-                break;
-            }
-        }
-        for rule in &rules.actions {
-            if !self.matches(rule, message).await? {
-                continue;
-            }
-            let next = self.targets.next_hop(Some(queue), hops)?;
-            if next.is_none() && !self.may_copy(queue, target)? {
-                return Ok(true);
-            }
-            let mut evaluation = Evaluation::new(&self.node.env);
-            let copy = rule.copy(message, &mut evaluation);
-            self.hold(copy.memory_bytes).await?;
-            self.spend(evaluation.work()).await?;
-            match next {
-                Some(next) => self.forward(&next, &copy, hops).await?,
-                None => self.store(target, &copy, Some(&[queue])).await?,
-            }
-            self.work.held_bytes -= copy.memory_bytes;
-        }
-        Ok(is_recipient)
-    }
-
-    async fn matches(&mut self, rule: &Program, message: &Message) -> Result<bool, Failure> {
-        let mut evaluation = Evaluation::new(&self.node.env);
-        let matches = rule.matches(message, &mut evaluation);
-        self.spend(evaluation.work()).await?;
-        Ok(matches)
-    }
-
-    /// In a compacted topic, a copy would replace a value, or be removed before it is received.
-    fn may_copy(&self, queue: &Queue, target: &Target) -> Result<bool, Failure> {
-        let queues = self.node.broker.queues();
-        Ok(!target.is_compacted && queues.labels_may_write(queue, &target.topic.name)?)
-    }
-
     async fn store(
         &mut self,
         target: &Target,
         message: &Message,
         only: Option<&[&Queue]>,
     ) -> Result<(), Failure> {
-        let ttl_ms = target.topic.settings.get(TOPIC_TTL).and_then(|it| it.parse().ok());
+        let ttl_ms = topic_ttl_ms(&target.topic);
         let mut record = message.to_record(self.node.env.clock.now(), ttl_ms, target.has_keyed_ids);
         // An action must not choose which value is replaced.
         if target.is_compacted {
             record.key = self.sent_key.clone().map(Bytes::from);
         }
         if let Some(queues) = only {
-            let names = queues
-                .iter()
-                .filter_map(|it| Some(format!("{TO}{}", it.name.split_once(SUBSCRIPTIONS)?.1)));
-            record.headers.extend(
-                names.chain([ROUTED.to_owned()]).map(|name| (name, Some(Bytes::from_static(b"1")))),
-            );
+            recipients::mark(&mut record, queues.iter().map(|it| it.name.as_str()));
         }
         // The body is a part of the transfer, which has its own charge.
         let bytes = record.memory_bytes() - record.value.as_ref().map_or(0, Bytes::len);

@@ -1,8 +1,9 @@
-//! The rules of subscriptions, which select and change messages when they are sent.
+//! The rules of subscriptions, which select and change messages.
 
 mod cache;
 pub(crate) mod evaluate;
 pub(crate) mod format;
+pub(crate) mod language;
 mod parse;
 mod requests;
 pub(crate) mod scalar;
@@ -11,8 +12,6 @@ mod system;
 #[cfg(test)]
 mod tests;
 mod tokens;
-
-use duramen_metadata::Settings;
 
 pub(crate) use self::cache::Cache;
 pub(crate) use self::evaluate::Evaluation;
@@ -33,6 +32,8 @@ pub(crate) struct Rules {
     /// The rules with an action. Each makes its own copy.
     pub(crate) actions: Vec<Program>,
     pub(crate) memory_bytes: usize,
+    /// The names and texts from which they were parsed.
+    texts: Vec<(String, String)>,
 }
 
 /// A parsed rule.
@@ -73,11 +74,28 @@ impl Program {
 }
 
 impl Rules {
-    /// Parses the labels of a queue. An invalid rule matches no message.
-    pub(crate) fn of(settings: &Settings) -> Self {
-        let memory_bytes = 2 * RULE_PART_BYTES + duramen_types::label::bytes(settings);
-        let mut all = Self { memory_bytes, ..Self::default() };
-        for (name, rule) in format::rules(settings) {
+    fn has_texts<'a>(&self, mut texts: impl Iterator<Item = (&'a str, &'a str)>) -> bool {
+        self.texts.iter().all(|own| texts.next().is_some_and(|it| it.0 == own.0 && it.1 == own.1))
+            && texts.next().is_none()
+    }
+
+    /// Whether every message passes unchanged.
+    fn accepts_all(&self) -> bool {
+        self.actions.is_empty()
+            && self
+                .filters
+                .iter()
+                .any(|it| matches!(it.filter, Expression::Constant(Scalar::Bool(true))))
+    }
+
+    /// Takes names and texts. An invalid rule matches no message.
+    pub(crate) fn parse<'a>(texts: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
+        let mut all = Self { memory_bytes: 4 * RULE_PART_BYTES, ..Self::default() };
+        for (name, text) in texts {
+            all.texts.push((name.to_owned(), text.to_owned()));
+            all.memory_bytes +=
+                duramen_types::label::OVERHEAD_BYTES + 2 * (name.len() + text.len());
+            let Ok(rule) = serde_json::from_str(text) else { continue };
             let Ok(program) = Program::of(name, &rule) else { continue };
             all.memory_bytes += RULE_PART_BYTES * count_parts(&rule);
             match program.action {

@@ -226,6 +226,7 @@ impl Node {
                 shards: Some(2),
                 assignor: &UniformSticky,
             },
+            rules: Some(duramen_servicebus::rule_language),
             compaction_bytes_per_second: duramen_broker::limits::COMPACTION_BYTES_PER_SECOND,
             tier: plan.tier_interval.map(|interval| TierOptions {
                 interval,

@@ -80,6 +80,7 @@ pub(super) async fn open(env: &Env, dir: &Path) -> Outcome<(Arc<Broker>, Arc<dyn
             shards: Some(1),
             assignor: &duramen_group::UniformSticky,
         },
+        rules: None,
         compaction_bytes_per_second: 0,
         tier: None,
     };

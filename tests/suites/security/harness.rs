@@ -169,6 +169,7 @@ async fn serve(
             shards: Some(1),
             assignor: &duramen_group::UniformSticky,
         },
+        rules: None,
         compaction_bytes_per_second: 0,
         tier: None,
     };

@@ -1,10 +1,13 @@
 //! Authorizes the labels with which a Service Bus entity writes: forwarding, and rules with actions.
 //!
-//! Both store records during a sender's call. So their author needs Write where the records go. The
-//! broker notes these topics in a label, and the listener stores the records nowhere else.
+//! Both store records, so their author needs Write where the records go. The
+//! broker notes these topics in a label, and the records are stored nowhere else.
 
 use duramen_auth::Owner;
 use duramen_env::planted::{Planted, is_planted};
+pub use duramen_metadata::aliases::{
+    CONVERTED, DEAD_LETTERS, FORWARD, RULE, SUBSCRIPTIONS, name_of, topic_of,
+};
 use duramen_metadata::{DEAD_TOPIC, Queue, QueueChange, Settings, State, dead_topic};
 use duramen_types::label;
 use serde_json::Value;
@@ -14,45 +17,12 @@ use crate::access::authorize::{Caller, Operation, Resource};
 use crate::access::serving_node::ServingNode;
 use crate::error::BrokerError;
 
-/// Separates the names of a topic and of its subscription.
-pub const SUBSCRIPTIONS: &str = "/subscriptions/";
-
-/// Ends the name of a dead-letter queue.
-pub const DEAD_LETTERS: &str = "/$deadletterqueue";
-
 /// Of a queue or a topic: `Disabled`, `SendDisabled` or `ReceiveDisabled`.
 pub const STATUS: &str = "label.servicebus.status";
-
-/// Of a queue: the path of the entity that gets its new messages instead.
-pub const FORWARD: &str = "label.servicebus.forward";
-
-/// Precedes the name of a rule in the key of its label.
-pub const RULE: &str = "label.servicebus.rule.";
 
 /// Of a queue: the topics to which its forwarding and its actions may write, separated by commas.
 /// Only an operator can choose the value.
 const WRITES: &str = "label.servicebus.writes";
-
-/// Returns a path in lower case. A queue or topic that another protocol has created keeps its case.
-#[must_use]
-pub fn name_of(state: &State, path: &str) -> String {
-    let mut name = path.to_ascii_lowercase();
-    let end = name.find(SUBSCRIPTIONS).or_else(|| name.find("/$")).unwrap_or(name.len());
-    let exists = |name: &str| state.queues().get(name).is_some() || state.topic(name).is_some();
-    if exists(&path[..end]) && !exists(&name[..end]) {
-        name.replace_range(..end, &path[..end]);
-    }
-    name
-}
-
-/// Returns the topic that a queue, a topic or a subscription uses.
-#[must_use]
-pub fn topic_of(name: &str) -> String {
-    match name.split_once(SUBSCRIPTIONS) {
-        Some((parent, _)) if !name.ends_with(DEAD_LETTERS) => topic_name(parent, 0),
-        _ => topic_name(name, 0),
-    }
-}
 
 /// A rule that is too large or not a JSON object counts as having an action.
 fn has_action(settings: &Settings) -> bool {
@@ -165,6 +135,11 @@ pub(crate) fn authorize_diversion(
         return Ok(());
     }
     local.guard.authorize_quietly(caller, Operation::AlterConfigs, Resource::Topic(&topic.name))
+}
+
+/// Whether a queue forwards by a label that may not write to the topic.
+pub(crate) fn is_suspended(local: &ServingNode, queue: &Queue, topic: &str) -> bool {
+    queue.settings.contains_key(FORWARD) && !may_write(local, queue, topic)
 }
 
 pub(crate) fn may_write(local: &ServingNode, queue: &Queue, topic: &str) -> bool {

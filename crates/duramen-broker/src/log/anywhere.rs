@@ -50,7 +50,7 @@ impl Log {
         if let Some(run) = checked.producer {
             local.metadata().check_issued(run.producer).await?;
         }
-        let producing = self.offer_at_leader(local, session, found.id, batches);
+        let producing = self.offer_at_leader(local, Some(session), found.id, batches);
         let produced = tokio::time::timeout(effective_timeout(request.timeout), producing).await;
         produced.map_err(|_| BrokerError::UnknownOutcome)?
     }

@@ -41,7 +41,7 @@ impl Log {
     pub(crate) async fn offer_at_leader(
         &self,
         local: &ServingNode,
-        caller: &Caller,
+        caller: Option<&Caller>,
         id: TopicPartition,
         batches: Bytes,
     ) -> Result<Produced, BrokerError> {
@@ -52,11 +52,11 @@ impl Log {
             .of_topic(id.topic)
             .any(|(_, it)| rejects_overflow(&it.settings));
         if !is_limited {
-            return self.produce_at_leader(local, Some(caller), id, batches).await;
+            return self.produce_at_leader(local, caller, id, batches).await;
         }
         let here = || self.offer_here(local, id, batches.clone());
         let call = LeaderCall::Offer(batches.clone());
-        match route(local, Some(caller), id, &call, limits::LEADER_WAIT, here).await? {
+        match route(local, caller, id, &call, limits::LEADER_WAIT, here).await? {
             Answer::Produced(produced) => Ok(produced),
             _ => Err(BrokerError::UnexpectedAnswer),
         }

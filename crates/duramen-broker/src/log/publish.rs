@@ -172,7 +172,7 @@ impl Publication<'_> {
             let sending = async {
                 match admitted {
                     Some(_) => log.produce_at_leader(local, Some(caller), id, batch.clone()).await,
-                    None => log.offer_at_leader(local, caller, id, batch.clone()).await,
+                    None => log.offer_at_leader(local, Some(caller), id, batch.clone()).await,
                 }
             };
             let error = match tokio::time::timeout_at(self.deadline, sending).await {

@@ -81,6 +81,9 @@ impl Queues {
     ) -> Result<Vec<(MessageId, u64)>, BrokerError> {
         let open = &self.open_queue(session, Operation::Alter, name).await?;
         authorize_definition(open.local, session, &open.queue)?;
+        if to != Start::Latest {
+            super::owners::authorize_forwarding(open.local, session, &open.queue)?;
+        }
         let request = request_id.map(|id| self.or_random(id));
         let starts = open.sources().into_iter().filter_map(|source| Some((to(&source)?, source)));
         let resets = in_parallel(starts.map(|(to, source)| async move {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use duramen_env::TaskHandle;
-use duramen_queue::{SendOutcome, Sending, WorkerReply};
+use duramen_queue::{SendOutcome, Sending, WorkerReply, keys};
 use duramen_record::BatchView;
 use duramen_types::{NodeId, TopicId, TopicPartition};
 use futures::future::BoxFuture;
@@ -16,7 +16,7 @@ use crate::access::serving_node::ServingNode;
 use crate::error::BrokerError;
 use crate::forward::format::PeerCall;
 use crate::forward::send;
-use crate::log::Log;
+
 use crate::{limits, metrics};
 
 /// The tasks that send for one partition. They continue while its actor waits for a commit.
@@ -37,7 +37,8 @@ impl Outputs {
         let (tasks, own) = (&self.local.env.tasks, self.local.host.identity().node);
         for sending in sendings {
             let destination = sending.destination;
-            let producing = produce(Arc::clone(&self.queues.log), Arc::clone(&self.local), sending);
+            let producing =
+                produce(self.queues.clone(), Arc::clone(&self.local), self.topic, sending);
             let task = tasks.critical("queue-outputs", producing);
             let outcome =
                 task.join().map(move |it| (destination, it.unwrap_or(SendOutcome::Failed)));
@@ -79,16 +80,25 @@ impl Outputs {
 }
 
 async fn produce(
-    log: Arc<Log>,
+    queues: Queues,
     local: Arc<ServingNode>,
+    source: TopicId,
     Sending { destination, batches }: Sending,
 ) -> SendOutcome {
     if local.metadata().state().is_deleted(destination.topic) {
         tracing::warn!(partition = %destination, "discarding outputs for a deleted topic");
         return SendOutcome::Deleted;
     }
+    let log = &queues.log;
     let produced = match batches.filter(|batches| !has_outdated_producer(&local, batches)) {
-        Some(batches) => log.produce_at_leader(&local, None, destination, batches).await,
+        Some(batches) => match queues.await_routing(destination).await {
+            // A full queue holds forwarding up, as it would a sender.
+            Ok(()) if fills_queue(&local, source, destination.topic) => {
+                log.offer_at_leader(&local, None, destination, batches).await
+            }
+            Ok(()) => log.produce_at_leader(&local, None, destination, batches).await,
+            Err(error) => Err(error),
+        },
         None => Err(BrokerError::UnknownProducer),
     };
     let outcome = match produced {
@@ -102,6 +112,17 @@ async fn produce(
         tokio::time::sleep(error.retry_after().max(limits::OUTPUT_RETRY)).await;
     }
     outcome.unwrap_or(SendOutcome::Failed)
+}
+
+/// Whether a queue of one topic forwards to another, which has a queue that can reject producers.
+fn fills_queue(local: &ServingNode, source: TopicId, destination: TopicId) -> bool {
+    let state = local.metadata().state();
+    let Some(topic) = state.topic_by_id(destination) else { return false };
+    state.queues().of_topic(destination).any(|(_, it)| keys::rejects_overflow(&it.settings))
+        && state
+            .queues()
+            .of_topic(source)
+            .any(|(_, it)| keys::forward_topic(&it.settings) == Some(&topic.name))
 }
 
 /// Whether the batches' producer id is from before a recovery. The outbox or its destination may

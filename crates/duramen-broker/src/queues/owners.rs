@@ -1,16 +1,19 @@
 //! Records who has made a dead-letter setting, and checks the permissions of that owner.
 
+use std::sync::Arc;
+
 use duramen_auth::Owner;
 use duramen_metadata::{
-    DEAD_EXCHANGE, DEAD_ROUTING_KEY, DEAD_TOPIC, Queue, QueueChange, dead_topic,
+    DEAD_EXCHANGE, DEAD_ROUTING_KEY, DEAD_TOPIC, Queue, QueueChange, Topic, dead_topic,
 };
+use duramen_queue::keys;
 use duramen_types::FeatureLevel;
 
 use super::Queues;
 use crate::access::authorize::{Caller, Operation, Resource, ResourceKind};
 use crate::access::serving_node::ServingNode;
 use crate::error::BrokerError;
-use crate::labels::{is_restore, servicebus};
+use crate::labels::{CREATED_FOR, is_operator, is_restore, servicebus};
 use crate::limits;
 
 /// A dead-letter setting, or a Service Bus label that writes, without a working owner.
@@ -57,6 +60,49 @@ fn authorize_reading(
     local.authorize_topics(owner, Operation::Read, queue.topics.keys().copied())
 }
 
+/// Authorizes a change of what a queue forwards.
+pub(super) fn authorize_forwarding(
+    local: &ServingNode,
+    caller: &Caller,
+    queue: &Queue,
+) -> Result<(), BrokerError> {
+    match keys::forward_topic(&queue.settings) {
+        Some(topic) if !is_operator(local, caller) => {
+            local.guard.authorize(caller, Operation::Write, Resource::Topic(topic))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns the topic to which a queue forwards, or the reason why it cannot.
+pub(super) fn forward_topic(
+    local: &ServingNode,
+    queue: &Queue,
+    name: &str,
+) -> Result<Arc<Topic>, String> {
+    if servicebus::is_suspended(local, queue, name) {
+        return Err("its author is not known to have Write on that topic".to_owned());
+    }
+    if let Some(owner) = queue.owners.forward.as_ref().map(Caller::of_owner)
+        && local.guard.is_enforced()
+        && !is_operator(local, &owner)
+    {
+        if !local.guard.allows(&owner, Operation::Write, Resource::Topic(name)) {
+            return Err(format!("its owner {:?} lacks Write on that topic", owner.name()));
+        }
+        authorize_reading(local, &owner, queue).map_err(|error| error.to_string())?;
+    }
+    let state = local.metadata().state();
+    let topic =
+        state.topic(name).filter(|it| !it.is_reserved()).ok_or("that topic does not exist")?;
+    if topic.settings.contains_key(CREATED_FOR)
+        && state.queues().of_topic(topic.id).next().is_none()
+    {
+        return Err("the queue of that topic does not exist".to_owned());
+    }
+    Ok(Arc::clone(topic))
+}
+
 /// Returns the owner of the dead-letter settings that a change writes.
 pub(super) fn author(local: &ServingNode, caller: &Caller, change: &QueueChange) -> Option<Owner> {
     let has_owners = local.metadata().state().require(FeatureLevel::SEVEN).is_ok();
@@ -75,12 +121,20 @@ pub(crate) fn reports(local: &ServingNode, caller: &Caller) -> Vec<DeadLetterRep
     all.take(limits::REPORTED_SETTINGS).collect()
 }
 
+/// Describes a forwarding that is held, or that has no owner. A suspended label has its own report.
+fn forwarding_report(local: &ServingNode, queue: &Queue) -> Option<(String, Option<String>)> {
+    let topic = keys::forward_topic(&queue.settings)
+        .filter(|it| !servicebus::is_suspended(local, queue, it))?;
+    let refusal = forward_topic(local, queue, topic).err();
+    let is_unchecked = queue.owners.forward.is_none() && !local.guard.is_off();
+    (refusal.is_some() || is_unchecked)
+        .then(|| (format!("{}={topic}", keys::FORWARD.name()), refusal))
+}
+
 fn reports_of(local: &ServingNode, queue: &Queue) -> [Option<DeadLetterReport>; 3] {
-    let of_labels = servicebus::report(local, queue).map(|(setting, refusal)| DeadLetterReport {
-        queue: queue.name.clone(),
-        setting,
-        refusal,
-    });
+    let of_labels = forwarding_report(local, queue)
+        .or_else(|| servicebus::report(local, queue))
+        .map(|(setting, refusal)| DeadLetterReport { queue: queue.name.clone(), setting, refusal });
     if local.guard.is_off() {
         return [None, None, of_labels];
     }

@@ -53,7 +53,7 @@ impl Queues {
         lock(&self.shared.requests).insert(id, (topic.id, sender));
         let _registration = Registration { queues: &self.shared, id };
         let replied = async {
-            match self.log.offer_at_leader(local, session, partition, batch).await {
+            match self.log.offer_at_leader(local, Some(session), partition, batch).await {
                 // A reply tells that the request was stored.
                 Ok(_) | Err(BrokerError::UnknownOutcome) => {}
                 Err(error) => return Err(error),

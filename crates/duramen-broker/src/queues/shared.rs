@@ -1,6 +1,6 @@
 //! The state of queues that the node and its replicas hold.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use duramen_env::TaskHandle;
@@ -8,7 +8,7 @@ use duramen_env::panics::lock;
 use duramen_node::{MemoryBudget, OpenReplica};
 use duramen_queue::{CacheMemory, Call, Reply, WorkerReply};
 use duramen_record::PlainRecord;
-use duramen_types::{LedgerId, Term, TopicId};
+use duramen_types::{LedgerId, Term, TopicId, TopicPartition};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use super::next_starts::NextStarts;
@@ -23,6 +23,8 @@ pub(crate) struct NodeQueues {
     pub(super) cache: Arc<CacheMemory>,
     /// Limits the bytes of calls that wait for a dispatcher.
     pub(super) call_bytes: Arc<Semaphore>,
+    /// The partitions with ledgers that are known to have their rules and forwarding.
+    pub(super) prepared: Mutex<BTreeSet<TopicPartition>>,
     /// The requests that wait for the reply of a worker, each with its topic.
     pub(super) requests: Mutex<BTreeMap<u64, (TopicId, oneshot::Sender<PlainRecord>)>>,
 }
@@ -33,6 +35,7 @@ impl NodeQueues {
             cache: Arc::new(CacheMemory::new(memory.queue_cache_bytes())),
             call_bytes: Arc::new(Semaphore::new(memory.queue_call_bytes())),
             requests: Mutex::default(),
+            prepared: Mutex::default(),
         }
     }
 

@@ -55,6 +55,8 @@ pub(super) struct View {
 pub(super) struct Parsed {
     queues: BTreeMap<LedgerId, Arc<Queue>>,
     pub(super) definitions: Definitions,
+    /// Below feature level 14, the sender applies the rules.
+    applies_rules: bool,
 }
 
 impl View {
@@ -80,15 +82,22 @@ impl View {
         let queues: BTreeMap<_, _> = {
             let state = self.local.metadata().state();
             parsed.definitions.index = state.applied();
+            if !parsed.applies_rules && state.level() >= FeatureLevel::FOURTEEN {
+                parsed.applies_rules = true;
+                parsed.queues.clear();
+            }
             state.queues().of_topic(self.id.topic).map(|(id, it)| (id, Arc::clone(it))).collect()
         };
-        let Definitions { policies, first_offset: known_offset, .. } = &mut parsed.definitions;
+        let Definitions { policies, rules, first_offset: known_offset, .. } =
+            &mut parsed.definitions;
         let is_untouched = queues.len() == parsed.queues.len()
+            && queues.len() == policies.len()
             && queues.values().zip(parsed.queues.values()).all(|(new, old)| Arc::ptr_eq(new, old));
         if std::mem::replace(known_offset, first_offset) == first_offset && is_untouched {
             return Ok(false);
         }
         policies.retain(|id, _| queues.contains_key(id));
+        rules.retain(|id, _| queues.contains_key(id));
         for (id, queue) in queues.iter().filter(|(id, it)| parsed.queues.get(id) != Some(it)) {
             let mut policy = Policy::parse(&queue.name, &queue.settings)?;
             let topic = self.local.metadata().state().topic_by_id(self.id.topic).cloned();
@@ -98,22 +107,39 @@ impl View {
                 policy.start = Start::Earliest;
             }
             policies.insert(*id, Arc::new(policy));
+            match &self.queues.rules {
+                Some(language) if parsed.applies_rules && language.has_rules(queue) => {
+                    rules.insert(*id, language.rules_of(queue).into())
+                }
+                _ => rules.remove(id),
+            };
         }
         parsed.queues = queues;
         Ok(true)
     }
 
-    fn queue(&self, name: &str) -> Option<Arc<Queue>> {
+    pub(super) fn queue(&self, name: &str) -> Option<Arc<Queue>> {
         self.local.metadata().state().queues().get(name).cloned()
     }
 
-    /// Returns `None` if the sponsor is unknown.
-    fn caller_of(&self, sponsor: Sponsor<'_>) -> Option<Caller> {
+    /// Returns `None` if the sponsor is unknown. Forwarding and rules from before an upgrade count for the
+    /// creator of their queue.
+    pub(super) fn caller_of(&self, sponsor: Sponsor<'_>) -> Option<Caller> {
         match sponsor {
             Sponsor::Owner(name) => {
                 self.queue(name)?.owners.dead_topic.as_ref().map(Caller::of_owner)
             }
-            Sponsor::Job(_, user) => Some(Caller::of_owner(&Owner::decode(user).ok()?)),
+            Sponsor::Forward(name) => {
+                let owners = &self.queue(name)?.owners;
+                owners.forward.as_ref().or(owners.dead_topic.as_ref()).map(Caller::of_owner)
+            }
+            Sponsor::Rules(name) => {
+                let owners = &self.queue(name)?.owners;
+                owners.rules.as_ref().or(owners.dead_topic.as_ref()).map(Caller::of_owner)
+            }
+            Sponsor::Job(_, user) | Sponsor::Return(_, user) => {
+                Some(Caller::of_owner(&Owner::decode(user).ok()?))
+            }
         }
     }
 
@@ -242,8 +268,13 @@ impl Partition for View {
         let (Some(caller), guard) = (caller, &self.local.guard) else {
             return Some(Duration::ZERO);
         };
-        guard.authorize(&caller, Operation::Write, Resource::Topic(topic)).ok()?;
-        if let Sponsor::Job(queue, _) = sponsor {
+        if !matches!(sponsor, Sponsor::Forward(_) | Sponsor::Rules(_)) {
+            guard.authorize(&caller, Operation::Write, Resource::Topic(topic)).ok()?;
+        }
+        if matches!(sponsor, Sponsor::Return(..)) {
+            guard.authorize(&caller, Operation::Describe, Resource::Queue(topic)).ok()?;
+        }
+        if let Sponsor::Job(queue, _) | Sponsor::Return(queue, _) = sponsor {
             guard.authorize(&caller, Operation::Read, Resource::Queue(queue)).ok()?;
         }
         Some(guard.charge(&caller, QuotaKind::ProduceBytes, 0).saturating_sub(limits::COPY_DEBT))

@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use duramen_broker::{EXCHANGE_PREFIX, SCHEMAS_TOPIC};
 use duramen_client::{Client, TopicId};
 use duramen_command::error::CliError;
+use duramen_metadata::aliases;
 use duramen_proto::v1::CatalogTopic;
 use duramen_queue::Policy;
-use duramen_queue::keys::DEAD_LETTERS;
+use duramen_queue::keys::{DEAD_LETTERS, FORWARD};
 use duramen_report::shell::duramen;
 use duramen_topology::labels::ID;
 use duramen_topology::{Change, Topology, names};
@@ -126,20 +127,53 @@ pub(super) fn select(
             extended_queues.extend((!queue.topics.is_empty()).then_some(queue));
             continue;
         }
-        let policy = Policy::parse(name, &queue.settings).ok();
-        if let Some(topic) = policy.and_then(|it| it.dead_letter_topic).filter(|it| !has(it)) {
-            let set = duramen("queue alter")
-                .operand(name)
-                .option("--set", format!("dead.letters={topic}"));
-            progress.note(&format!(
-                "queue {name:?}: skipped dead.letters, because the saved topic {topic} is not in \
-                 the cluster; to use another one with its name: {set}"
-            ));
-            queue.settings.remove(DEAD_LETTERS.name());
-        }
+        drop_foreign_destinations(
+            name,
+            &mut queue.settings,
+            has,
+            |it| existing.topics.contains_key(it),
+            progress,
+        );
         new_queues.push(queue);
     }
     Ok(Selection { topology, new_queues, extended_queues, restored_topics })
+}
+
+/// An unrelated topic must not get the messages of a restored queue.
+fn drop_foreign_destinations(
+    queue: &str,
+    settings: &mut BTreeMap<String, String>,
+    has: impl Fn(&str) -> bool,
+    exists: impl Fn(&str) -> bool,
+    progress: &Progress,
+) {
+    let Ok(policy) = Policy::parse(queue, settings) else { return };
+    let mut forward = policy.forward;
+    if forward.is_none()
+        && let Some(path) = settings.get(aliases::FORWARD)
+    {
+        // The backup is from below feature level 14.
+        let spellings = [&path.to_ascii_lowercase(), path].map(|it| aliases::topic_of(it));
+        forward = spellings.into_iter().find(|it| has(it) || exists(it));
+        if !queue.contains(aliases::SUBSCRIPTIONS) {
+            settings.insert(aliases::CONVERTED.to_owned(), true.to_string());
+        }
+    }
+    // Forwarding waits for a missing topic, which may be restored later.
+    let forward = forward.filter(|it| exists(it));
+    for (key, topic) in [(DEAD_LETTERS.name(), policy.dead_letter_topic), (FORWARD.name(), forward)]
+    {
+        let Some(topic) = topic.filter(|it| !has(it)) else { continue };
+        let set = duramen("queue alter").operand(queue).option("--set", format!("{key}={topic}"));
+        progress.note(&format!(
+            "queue {queue:?}: skipped {key}, because the saved topic {topic} is not in the \
+             cluster; to use another one with its name: {set}"
+        ));
+        settings.remove(key);
+        if key == FORWARD.name() {
+            settings.retain(|label, _| !label.starts_with(aliases::FORWARD));
+        }
+    }
 }
 
 /// Below feature level 9, an AMQP exchange is a queue without topics.

@@ -54,6 +54,8 @@ pub(super) fn encode_queue(queue: &Queue) -> proto::MetadataQueue {
         set: encode_settings(&queue.settings),
         dead_topic_owner: encode_owner(queue.owners.dead_topic.as_ref()),
         dead_exchange_owner: encode_owner(queue.owners.dead_exchange.as_ref()),
+        forward_owner: encode_owner(queue.owners.forward.as_ref()),
+        rules_owner: encode_owner(queue.owners.rules.as_ref()),
         push_owner: encode_owner(queue.owners.push.as_ref()),
         ..with_holder(queue.holder)
     }
@@ -74,6 +76,8 @@ pub(super) fn decode_queue(queue: proto::MetadataQueue) -> Result<Queue, DecodeE
         owners: Owners {
             dead_topic: decode_owner(&queue.dead_topic_owner)?,
             dead_exchange: decode_owner(&queue.dead_exchange_owner)?,
+            forward: decode_owner(&queue.forward_owner)?,
+            rules: decode_owner(&queue.rules_owner)?,
             push: decode_owner(&queue.push_owner)?,
         },
     })

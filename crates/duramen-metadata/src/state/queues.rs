@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use duramen_types::{LedgerId, QueueId, TopicId};
+use duramen_types::{FeatureLevel, LedgerId, QueueId, TopicId};
 
 use super::State;
 use crate::command::Command;
@@ -78,6 +78,9 @@ impl State {
         }
         queue.settings = self.changed_settings(&queue.settings, &change.set, &change.unset)?;
         queue.owners.update(change, &queue.settings);
+        if self.level >= FeatureLevel::FOURTEEN {
+            crate::aliases::complete(self, &mut queue, change);
+        }
         Ok(queue)
     }
 

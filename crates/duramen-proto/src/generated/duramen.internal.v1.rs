@@ -100,6 +100,11 @@ pub struct MetadataQueue {
     /// From level 10, like the other owners.
     #[prost(bytes = "bytes", tag = "11")]
     pub push_owner: ::prost::bytes::Bytes,
+    /// From level 14.
+    #[prost(bytes = "bytes", tag = "12")]
+    pub forward_owner: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "13")]
+    pub rules_owner: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QueueTopic {

@@ -65,6 +65,9 @@ impl Ledgers {
         let mut rest: &[u8] = &[];
         let cursor = if cursor.is_empty() {
             Item::Begin { origin, frontier, totals: ledger.totals }.write(&mut page)?;
+            if let Some(routing) = ledger.stored_routing() {
+                Item::Routing(routing).write(&mut page)?;
+            }
             ledger.marks.blocks().try_for_each(|block| Item::Mark(block).write(&mut page))?;
             LedgerCursor { ledger: id, resets: origin.resets, next: Offset::ZERO, frontier }
         } else {

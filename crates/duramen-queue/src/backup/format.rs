@@ -7,7 +7,7 @@ use duramen_types::{Offset, PartitionId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::PageError;
-use crate::format::{MarkBlock, Message, Origin};
+use crate::format::{MarkBlock, Message, Origin, Routing};
 use crate::ledger::Totals;
 use crate::limits;
 
@@ -36,6 +36,8 @@ pub(super) enum Item<'a> {
     State(&'a [u8], Timestamp, &'a [u8]),
     /// Recent duplicates. They follow `Begin`, and are written from feature level 14.
     Mark(MarkBlock),
+    /// Follows `Begin`. Needs feature level 14.
+    Routing(Box<Routing>),
 }
 
 impl Item<'_> {

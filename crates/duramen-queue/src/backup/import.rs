@@ -7,8 +7,8 @@ use duramen_types::{FeatureLevel, LedgerId, Offset, Timestamp, TopicPartition};
 use super::PageError;
 use super::format::{Item, decode_record, next_item};
 use crate::format::{
-    Attachment, Change, DeadCause, Encoder, LedgerChange, Origin, RouteChange, Run, Session, State,
-    StoredRecord,
+    Attachment, Change, DeadCause, Encoder, LedgerChange, Origin, RouteChange, Routing, Run,
+    Session, State, StoredRecord,
 };
 use crate::ledgers::Ledgers;
 use crate::limits;
@@ -45,7 +45,8 @@ impl Ledgers {
         let is_new = |offset| ledger.is_none_or(|it| it.messages.get(offset).is_none());
         while let Some(item) = next_item(&mut page)? {
             match (item, last) {
-                (Item::Begin { .. } | Item::Mark(_), None) if ledger.is_some() => {}
+                (Item::Begin { .. } | Item::Mark(_) | Item::Routing(_), None)
+                    if ledger.is_some() => {}
                 (Item::Begin { origin, frontier, totals }, None) if examined.is_none() => {
                     let is_inside = origin.offset <= frontier && frontier <= target.end_offset;
                     require(is_inside, "the frontier is outside the log")?;
@@ -55,6 +56,9 @@ impl Ledgers {
                     write(LedgerChange::Frontier(frontier));
                     totals.iter().for_each(|(end, count)| write(LedgerChange::Count(end, count)));
                     examined = Some(origin.offset..frontier);
+                }
+                (Item::Routing(routing), None) if examined.is_some() => {
+                    write(restore_routing(routing, target, &mut open)?);
                 }
                 (Item::Mark(block), None) => {
                     let is_examined = examined.as_ref().is_some_and(|it| block.is_before(it.end));
@@ -81,11 +85,7 @@ impl Ledgers {
                 (Item::Record(..) | Item::Error(_), Some(offset)) if !is_new(offset) => {}
                 (Item::Record(append_time, bytes), Some(offset)) => {
                     let record = PlainRecord { offset, ..decode_record(bytes, &mut memory)? };
-                    let is_deliverable =
-                        record.memory_bytes() <= limits::message_bytes_max(target.level);
-                    require(is_deliverable, "a record is too large")?;
-                    let copy = Attachment::Record(StoredRecord { record, append_time });
-                    write(LedgerChange::Attach(offset, Box::new(copy)));
+                    write(restore_copy(StoredRecord { record, append_time }, target.level)?);
                 }
                 (Item::Error(text), Some(offset)) => {
                     let text = &text[..text.floor_char_boundary(limits::ERROR_TEXT_BYTES_MAX)];
@@ -172,6 +172,29 @@ fn check_state(state: State, level: FeatureLevel) -> Result<(), PageError> {
         }
         _ => Ok(()),
     }
+}
+
+fn restore_copy(copy: StoredRecord, level: FeatureLevel) -> Result<LedgerChange, PageError> {
+    require(
+        copy.record.memory_bytes() <= limits::message_bytes_max(level),
+        "a record is too large",
+    )?;
+    Ok(LedgerChange::Attach(copy.record.offset, Box::new(Attachment::Record(copy))))
+}
+
+fn restore_routing(
+    mut routing: Box<Routing>,
+    target: ImportTarget,
+    open: &mut usize,
+) -> Result<LedgerChange, PageError> {
+    require(target.level >= FeatureLevel::FOURTEEN, "rules and forwarding need feature level 14")?;
+    *open += routing.load();
+    require(
+        routing.load() <= limits::RULES_LOAD && *open <= limits::RESTORED_MESSAGES_MAX,
+        "there are too many rules",
+    )?;
+    routing.cut_at(target.end_offset);
+    Ok(LedgerChange::Routing(routing))
 }
 
 fn restore_state(

@@ -30,7 +30,11 @@ impl PageOutline {
                 }
                 Item::Record(..) => without_copy = None,
                 Item::Destination { topic, .. } => destination = Some(topic.to_owned()),
-                Item::Error(_) | Item::Output(_) | Item::State(..) | Item::Mark(_) => {}
+                Item::Error(_)
+                | Item::Output(_)
+                | Item::State(..)
+                | Item::Mark(_)
+                | Item::Routing(_) => {}
             }
         }
         Ok(Self { first_needed: first.into_iter().chain(without_copy).min(), destination })

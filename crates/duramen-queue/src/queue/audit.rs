@@ -13,7 +13,10 @@ use crate::offset_map::OffsetMap;
 impl Queue {
     pub(crate) fn assert_index_matches_ledger(&self) {
         let kept = &self.messages.index;
+        let mut rebuilt = Index::of(&self.messages.ledger, &self.messages.policy, Duration::ZERO);
+        rebuilt.forward(&self.messages.ledger, &self.messages.policy, kept.forward_from);
         let Index {
+            outgoing,
             ready,
             suspects,
             leases,
@@ -26,12 +29,15 @@ impl Queue {
             keyless,
             // These depend on what the leader has seen.
             unread: _,
+            unmultiplied: _,
+            forward_from: _,
             suspect_holders: _,
             lease_check: _,
             front: _,
             behind_since: _,
             duplicates: _,
-        } = Index::of(&self.messages.ledger, &self.messages.policy, Duration::ZERO);
+        } = rebuilt;
+        assert_eq!(kept.outgoing, outgoing);
         let by_offset: BTreeSet<_> = kept.ready.iter().map(|(offset, _)| offset).collect();
         assert!(ready.iter().map(|(it, _)| it).eq(by_offset), "{:?} is not {ready:?}", kept.ready);
         assert_eq!(kept.ready.len(), ready.len());

@@ -150,8 +150,18 @@ impl Messages {
         Reply::TakenWithTimes(taken, times)
     }
 
-    /// Reads the record of a ready message. If it must not be delivered, the message ends or dies.
+    /// Like [`Self::living`], with the results of the rules.
     pub(super) fn deliverable(
+        &mut self,
+        round: &mut Round<'_>,
+        offset: Offset,
+        message: Message,
+    ) -> Result<Option<StoredRecord>, ReadError> {
+        Ok(self.living(round, offset, message)?.and_then(|it| self.adopt_late(round, it, message)))
+    }
+
+    /// Reads the record of a ready message. If it must not be delivered, the message ends or dies.
+    pub(super) fn living(
         &mut self,
         round: &mut Round<'_>,
         offset: Offset,

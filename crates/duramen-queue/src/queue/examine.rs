@@ -12,6 +12,7 @@ use crate::partition::{Now, first_appended_since};
 use crate::policy::Start;
 use crate::records::Found;
 use crate::round::{Phase, Round};
+use crate::routes::Selected;
 use crate::{headers, limits};
 
 impl Messages {
@@ -36,6 +37,7 @@ impl Messages {
             && round.has_budget(Phase::Prepare)
             && self.has_room(round)
             && is_needed(self, next)
+            && !self.pause_for_rules(round)
             && !round.awaits_tier
             && round.load_or_wait(next)
         {
@@ -56,7 +58,7 @@ impl Messages {
         } else {
             limits::SURVEYED_MESSAGES
         };
-        self.examine(round, |it, _| it.index.ready.len() + it.index.keys.blocked < most)?;
+        self.examine(round, |it, _| it.index.in_line() < most)?;
         Ok(())
     }
 
@@ -83,7 +85,7 @@ impl Messages {
         } else {
             self.index.keys.blocked < limits::BLOCKED_MESSAGES_MAX
         };
-        open < limits::OPEN_MESSAGES_RESERVED
+        (open < limits::OPEN_MESSAGES_RESERVED && round.open_messages < limits::ROOM_FOR_RULES)
             || (open < limits::OPEN_MESSAGES_MAX
                 && round.open_messages < limits::PARTITION_OPEN_MESSAGES_MAX
                 && has_room_for_keys)
@@ -99,29 +101,38 @@ impl Messages {
             Found::Record(stored) if !round.matches(&self.policy.filter, &stored.record) => {
                 self.end(round, offset, End::Filtered);
             }
-            Found::Record(stored) => {
-                let message = self.new_message(&stored, round.now);
-                if self.policy.looks_ahead() {
-                    self.index.ready.learn(offset, Facts::of(&stored.record, &self.policy));
-                }
-                if self.index.duplicates.as_mut().is_some_and(|ids| ids.insert(&stored)) {
-                    self.end(round, offset, End::Duplicate);
-                } else if message.state == State::Ready
-                    && self.is_expired(&stored, &message, round.now)
-                {
-                    self.expire(round, offset, message);
-                } else {
-                    self.set(round, offset, message);
-                }
-                if offset < round.cold_end
-                    && round.must_copy_cold()
-                    && self.message(offset).is_some()
-                {
-                    round.attach(self.id, offset, Attachment::Record(stored));
-                }
-            }
+            Found::Record(stored) => self.open(round, stored),
         }
         Ok(())
+    }
+
+    /// Opens the message of a record that matches the filter, unless it ends at once.
+    fn open(&mut self, round: &mut Round<'_>, stored: StoredRecord) {
+        let offset = stored.record.offset;
+        if self.index.duplicates.as_mut().is_some_and(|ids| ids.insert(&stored)) {
+            return self.end(round, offset, End::Duplicate);
+        }
+        let message = self.new_message(&stored, round.now);
+        let (stored, key) = match self.select(round, &stored) {
+            Selected::Nothing => return self.end(round, offset, End::Filtered),
+            Selected::Failed(error) => {
+                return self.reject(round, offset, message, error.to_owned());
+            }
+            Selected::Unchanged => (stored, message.key),
+            Selected::Copies(first, further) => self.adopt_early(round, stored, first, further),
+        };
+        let message = Message { key, ..message };
+        if self.policy.looks_ahead() {
+            self.index.ready.learn(offset, Facts::of(&stored.record, &self.policy));
+        }
+        if message.state == State::Ready && self.is_expired(&stored, &message, round.now) {
+            self.expire(round, offset, message);
+        } else {
+            self.set(round, offset, message);
+        }
+        if offset < round.cold_end && round.must_copy_cold() && self.message(offset).is_some() {
+            round.attach(self.id, offset, Attachment::Record(stored));
+        }
     }
 
     /// Returns the first state of a record's message.

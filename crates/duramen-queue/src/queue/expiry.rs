@@ -52,7 +52,8 @@ impl Messages {
 
     pub(super) fn expire_front(&mut self, round: &mut Round<'_>) -> Result<(), ReadError> {
         while round.has_budget(Phase::Prepare) {
-            let unexamined = self.has_backlog(round).then_some(self.ledger.frontier);
+            let unexamined = (self.has_backlog(round) && self.index.outgoing.is_empty())
+                .then_some(self.ledger.frontier);
             let Some(offset) = self.index.oldest().or(unexamined) else { break };
             let is_known = self.index.front.is_some_and(|(front, _)| front == offset);
             if unexamined == Some(offset) && !is_known && !round.load_or_wait(offset) {
@@ -68,7 +69,9 @@ impl Messages {
                     self.expire(round, offset, message)
                 }
                 None if is_over || lifetime.is_postponed || self.policy.is_eager() => {
-                    self.examine(round, |it, _| it.index.ready.is_empty())?;
+                    self.examine(round, |it, _| {
+                        it.index.ready.is_empty() && it.index.outgoing.is_empty()
+                    })?;
                 }
                 _ => break,
             }

@@ -138,6 +138,18 @@ impl Queue {
                 round.open_messages,
             );
             Explanation::new(Reason::LedgerFull, text)
+        } else if let Some(refusal) = &self.forwarder.refusal {
+            Explanation::new(Reason::NoWorker, format!("the queue cannot forward: {refusal}"))
+        } else if index.forwards(offset) {
+            Explanation::new(
+                Reason::NotReached,
+                "forwarding waits for its topic, for disk space or for its owner's quota",
+            )
+        } else if round.now.monotonic < self.messages.rules_due.get() {
+            Explanation::new(
+                Reason::NotReached,
+                "the rules wait for their owner's quota of requests",
+            )
         } else if self.messages.lease_room() == 0 {
             let text = format!("leased messages: {leased}; raise max.in.flight to allow more");
             Explanation::new(Reason::InFlightFull, text)

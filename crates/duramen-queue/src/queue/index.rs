@@ -25,6 +25,12 @@ pub(super) struct Index {
     /// The deliverable messages that may crash their worker.
     pub(super) suspects: OffsetMap<()>,
     pub(super) leases: OffsetMap<Lease>,
+    /// The ready messages from here on are `outgoing`. `None` unless the queue can forward them.
+    pub(super) forward_from: Option<Offset>,
+    /// The messages to forward. No worker gets them, and no key holds them back.
+    pub(super) outgoing: OffsetMap<()>,
+    /// If rules can make several copies: the ready messages for which this leader has not tried that yet.
+    pub(super) unmultiplied: Option<OffsetMap<()>>,
     /// The workers that hold a suspect.
     pub(super) suspect_holders: BTreeSet<Arc<str>>,
     /// When to look for expired leases.
@@ -65,11 +71,36 @@ pub(super) struct Lease {
 impl Index {
     pub(super) fn of(ledger: &Ledger, policy: &Policy, now: Duration) -> Self {
         let unread = ledger.messages.first().filter(|_| policy.looks_ahead());
-        let mut index = Self { unread, ..Self::default() };
+        let mut index = Self {
+            unread,
+            unmultiplied: ledger.routing.multiplies().then(OffsetMap::default),
+            forward_from: ledger.routing.forward_from,
+            ..Self::default()
+        };
         for (offset, message) in ledger.messages.iter() {
             index.insert(offset, message, policy, now);
         }
         index
+    }
+
+    /// Decides which ready messages are forwarded.
+    pub(super) fn forward(&mut self, ledger: &Ledger, policy: &Policy, from: Option<Offset>) {
+        if std::mem::replace(&mut self.forward_from, from) == from {
+            return;
+        }
+        for (offset, message) in ledger.messages.iter().filter(|(_, it)| it.state == State::Ready) {
+            self.remove(offset, message, policy);
+            self.insert(offset, message, policy, Duration::ZERO);
+        }
+    }
+
+    pub(super) fn forwards(&self, offset: Offset) -> bool {
+        self.forward_from.is_some_and(|from| offset >= from)
+    }
+
+    /// The number of messages that only wait for their turn.
+    pub(super) const fn in_line(&self) -> usize {
+        self.ready.len() + self.keys.blocked + self.outgoing.len()
     }
 
     pub(super) fn insert(
@@ -79,11 +110,20 @@ impl Index {
         policy: &Policy,
         now: Duration,
     ) {
+        if message.state == State::Ready && self.forwards(offset) {
+            return self.outgoing.insert(offset, ());
+        }
         if policy.has_sessions
             && message.key.is_none()
             && !matches!(message.state, State::Dead { .. })
         {
             self.keyless.insert(offset, ());
+        }
+        if let Some(all) = &mut self.unmultiplied
+            && message.state == State::Ready
+            && message.deliveries == 0
+        {
+            all.insert(offset, ());
         }
         let role = match message.state {
             State::Deferred => {
@@ -119,7 +159,13 @@ impl Index {
     }
 
     pub(super) fn remove(&mut self, offset: Offset, message: &Message, policy: &Policy) {
+        if self.outgoing.remove(offset).is_some() {
+            return;
+        }
         self.keyless.remove(offset);
+        if let Some(all) = &mut self.unmultiplied {
+            all.remove(offset);
+        }
         match message.state {
             State::Deferred => self.deferred -= 1,
             State::Ready => {
@@ -150,7 +196,12 @@ impl Index {
     /// The number of messages in all states.
     pub(super) fn len(&self) -> usize {
         let ready = self.ready.len() + self.suspects.len() + self.keys.blocked + self.keys.parked;
-        ready + self.leases.len() + self.waiting.len() + self.deferred + self.dead.len()
+        ready
+            + self.leases.len()
+            + self.waiting.len()
+            + self.deferred
+            + self.dead.len()
+            + self.outgoing.len()
     }
 
     /// The deliverable message with the lowest offset, which may be a suspect.
@@ -160,6 +211,9 @@ impl Index {
 
     /// Returns the earlier message of its key for which a ready message waits.
     pub(super) fn blocker(&self, offset: Offset, message: &Message) -> Option<Head> {
+        if self.outgoing.get(offset).is_some() {
+            return None;
+        }
         self.keys.head(message.key?).filter(|head| head.offset != offset)
     }
 

@@ -17,6 +17,7 @@ use crate::partition::Now;
 use crate::records::Found;
 use crate::report::{Page, Peeked, Status, Summary};
 use crate::round::{Phase, Round};
+use crate::routes::Selected;
 
 /// Workers that a summary names.
 const WORKERS_SHOWN: usize = 100;
@@ -58,7 +59,10 @@ impl Messages {
         let due = self.index.waiting.first().filter(|(due, _)| *due < round.now.reached);
         let backlog = Some(self.ledger.frontier).filter(|next| *next < round.offsets.end);
         let (ready, suspect) = (self.index.ready.oldest(), self.index.suspects.first());
-        [ready, suspect, due.map(|(_, offset)| *offset), backlog].into_iter().flatten().min()
+        [ready, suspect, self.index.outgoing.first(), due.map(|(_, offset)| *offset), backlog]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// The first open message that is not dead.
@@ -139,7 +143,10 @@ impl Messages {
             Found::Trimmed => Err(End::Trimmed),
             Found::Skipped => Err(End::Filtered),
             Found::TooLarge => Ok(Message::default()),
-            Found::Record(it) if !round.matches(&self.policy.filter, &it.record) => {
+            Found::Record(it)
+                if !round.matches(&self.policy.filter, &it.record)
+                    || self.select(round, &it) == Selected::Nothing =>
+            {
                 Err(End::Filtered)
             }
             Found::Record(it) if self.is_expired(&it, &Message::default(), round.now) => {
@@ -171,7 +178,7 @@ impl Messages {
         let found = self.record(round, offset)?;
         let mut peeked = self.peeked_without_record(round, offset, message)?;
         if let Found::Record(stored) = found {
-            peeked.record = stored.record;
+            peeked.record = self.preview(round, stored, &message);
         }
         Ok(peeked)
     }

@@ -42,7 +42,9 @@ impl Messages {
         if self.policy.overflow != Overflow::Reject || most == Length::UNLIMITED {
             return Length::UNLIMITED;
         }
-        let messages = length.messages + round.offsets.end.distance_from(self.ledger.frontier);
+        let messages = length.messages
+            + self.index.outgoing.len() as u64
+            + round.offsets.end.distance_from(self.ledger.frontier);
         Length {
             messages: most
                 .messages
@@ -68,7 +70,11 @@ impl Messages {
         // Each record is examined, because a delayed message stays.
         let mut removed = 0;
         while round.has_budget(Phase::Prepare) {
-            let first = [self.index.ready.oldest(), self.index.suspects.first()];
+            let first = [
+                self.index.ready.oldest(),
+                self.index.suspects.first(),
+                self.index.outgoing.first(),
+            ];
             if let Some(offset) = first.into_iter().flatten().find(|offset| *offset < before) {
                 self.end(round, offset, End::Canceled);
                 removed += 1;

@@ -1,7 +1,9 @@
 //! The open messages of a queue: keeps the ledger and its index consistent. The other parts of a queue
 //! depend on this one.
 
+use std::cell::Cell;
 use std::sync::Arc;
+use std::time::Duration;
 
 use duramen_env::planted::{Planted, is_planted};
 use duramen_types::{LedgerId, Offset, Timestamp};
@@ -36,6 +38,10 @@ pub(crate) struct Messages {
     pub(super) first_times: OffsetMap<Timestamp>,
     /// For the messages that this leader last delivered in a series: the first delivery of that reply.
     pub(super) series: OffsetMap<DeliveryId>,
+    /// The work of the rules that their owner has not paid for yet.
+    pub(super) unpaid_work: Cell<usize>,
+    /// When that owner is within its quota again.
+    pub(super) rules_due: Cell<Duration>,
 }
 
 impl Messages {
@@ -51,6 +57,8 @@ impl Messages {
             tier_waits: TierWaits::default(),
             first_times: OffsetMap::default(),
             series: OffsetMap::default(),
+            unpaid_work: Cell::default(),
+            rules_due: Cell::default(),
         }
     }
 
@@ -81,7 +89,7 @@ impl Messages {
         if let Some(request) = request {
             let resets = last.resets.wrapping_add(1);
             self.write(round, LedgerChange::Begin(Origin { offset, resets, request, removed }));
-            self.index = Index::default();
+            self.index = Index::of(&self.ledger, &self.policy, round.now.monotonic);
             self.first_times = OffsetMap::default();
             self.series = OffsetMap::default();
             round
@@ -135,9 +143,7 @@ impl Messages {
         self.index.ready.forget(offset);
         self.first_times.remove(offset);
         self.series.remove(offset);
-        if offset < round.cold_end {
-            round.draft.contents.attachments.remove(&(self.id, offset, AttachmentKind::Record));
-        }
+        round.draft.contents.attachments.remove(&(self.id, offset, AttachmentKind::Record));
         self.write(round, LedgerChange::End(Run::one(offset), end));
     }
 

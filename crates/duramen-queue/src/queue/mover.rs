@@ -23,13 +23,13 @@ use crate::records::Found;
 use crate::round::{Phase, Round};
 
 /// A job with a rate processes its messages in steps of at least this length.
-const JOB_STEP: Duration = Duration::from_millis(20);
+pub(super) const JOB_STEP: Duration = Duration::from_millis(20);
 
 /// A job that was delayed catches up on at most this much time.
 const JOB_CATCH_UP: Duration = Duration::from_millis(250);
 
 /// A copy that must wait asks again after this time, because quotas and permissions can change.
-const COPY_RETRY: Duration = Duration::from_secs(1);
+pub(super) const COPY_RETRY: Duration = Duration::from_secs(1);
 
 /// What a job has done about its next message.
 enum Step {
@@ -89,6 +89,9 @@ impl Mover {
                 let source = format!("{} {source}/{partition}/{offset}", messages.policy.queue);
 
                 copy.record.headers.retain(|(name, _)| !headers::TIMING.contains(&name.as_str()));
+                if message.deliveries > 0 {
+                    copy.record.headers.retain(|(name, _)| name != headers::HOPS);
+                }
                 copy.record.set_header(headers::DEAD_SOURCE, source);
                 copy.record.set_header(headers::DEAD_CAUSE, cause.name());
                 copy.record.set_header(headers::DEAD_ERROR, messages.error_text(round, offset)?);
@@ -284,7 +287,12 @@ impl Mover {
         record: PlainRecord,
         if_denied: JobState,
     ) -> Step {
-        let sponsor = Sponsor::Job(&messages.policy.queue, &self.sponsor);
+        let sponsor = match messages.running_job().map(|job| &job.action) {
+            Some(JobAction::Resend(Resend { to: None, .. })) => {
+                Sponsor::Return(&messages.policy.queue, &self.sponsor)
+            }
+            _ => Sponsor::Job(&messages.policy.queue, &self.sponsor),
+        };
         let Some(delay) = round.partition.copy_delay(sponsor, topic) else {
             tracing::warn!(
                 queue = messages.policy.queue,

@@ -200,7 +200,9 @@ impl Waiters {
         }
         let watchers = self.calls.iter().filter(|waiter| waiter.demand.is_none()).count();
         let wanted = (messages.roster.credit() + watchers).max(1).min(messages.lease_room());
-        messages.examine(round, |it, _| it.index.ready.len() < wanted)?;
+        messages.examine(round, |it, _| {
+            it.index.ready.len() < wanted && it.index.outgoing.is_empty()
+        })?;
         let mut unclaimed = if messages.is_reading_ahead(round.now) {
             0
         } else {
@@ -270,8 +272,10 @@ impl Waiters {
 impl Messages {
     /// Whether the next round may find messages although nothing else changes.
     fn is_behind(&self, round: &Round<'_>) -> bool {
-        let may_examine =
-            self.has_backlog(round) && self.index.ready.is_empty() && self.lease_room() > 0;
+        let may_examine = self.has_backlog(round)
+            && self.index.ready.is_empty()
+            && self.index.outgoing.is_empty()
+            && self.lease_room() > 0;
         may_examine || !round.has_budget(Phase::Prepare)
     }
 }

@@ -35,6 +35,8 @@ pub(super) struct Log {
     /// If it is set, a batch of the tier can be read only in the round after its first request.
     pub(super) loads: Option<RefCell<Loads>>,
     pub(super) lacks_room: bool,
+    /// The work of rules for each record.
+    pub(super) rule_work: usize,
     /// Whether the sponsors of copies lack their permission.
     pub(super) denies_copies: bool,
     /// The number of copies that the quota still admits; `None` without a quota.
@@ -100,6 +102,52 @@ impl Log {
     fn find(&self, offset: Offset) -> Option<&StoredBatches> {
         let (_, stored) = self.batches.range(..=offset).next_back()?;
         self.offsets.contains(&offset).then_some(stored)
+    }
+}
+
+/// A rule matches the values that contain its text. Its action appends its name.
+impl Routes for Log {
+    fn select(&self, candidate: &Candidate<'_>, work: &mut usize) -> Selected {
+        let record = candidate.record;
+        *work += self.rule_work;
+        if record.header("marked").is_some() {
+            return Selected::Unchanged;
+        }
+        let rules: Vec<_> =
+            candidate.rules.iter().filter(|it| value(record).contains(&it.text)).collect();
+        let mut copies = rules.iter().filter(|it| it.has_action).map(|rule| {
+            let mut copy = record.clone();
+            copy.value = Some(format!("{}+{}", value(record), rule.name).into());
+            copy.set_header("marked", "");
+            copy
+        });
+        match copies.next() {
+            Some(first) => Selected::Copies(first, copies.collect()),
+            None if rules.is_empty() => Selected::Nothing,
+            None => Selected::Unchanged,
+        }
+    }
+
+    fn charge_rules(&self, _: &str, requests: usize) -> Duration {
+        Duration::from_secs(requests as u64)
+    }
+
+    fn topic_for_copies(&self, _: &str) -> Option<Destination> {
+        self.destination("out")
+    }
+
+    fn next_hop(&self, _: &str, topic: &str) -> Result<Hop<'_>, String> {
+        if self.denies_copies {
+            return Err("denied".to_owned());
+        }
+        let topic =
+            topic.parse().map_or(OUT.topic, |it: u128| TopicId::from_bytes(it.to_be_bytes()));
+        Ok(Hop {
+            destination: Destination { topic, partitions: 1 },
+            bytes_max: 1 << 20,
+            is_compacted: false,
+            readdress: Box::new(|_| {}),
+        })
     }
 }
 

@@ -284,6 +284,14 @@ pub(super) const DEAD_LETTER_OWNER: Check = Check {
              should apply: duramen queue alter QUEUE --set KEY=VALUE",
 };
 
+pub(super) const FORWARDING_HELD: Check = Check {
+    severity: Severity::Warning,
+    name: "forwarding-held",
+    problem: "queues cannot forward, so they keep their messages",
+    advice: "create the topic, grant the permission, or set the value again as a user who has it: \
+             duramen queue alter QUEUE --set forward=TOPIC",
+};
+
 pub(super) const ROUTE_SUSPENDED: Check = Check {
     severity: Severity::Warning,
     name: "servicebus-suspended",

@@ -324,6 +324,7 @@ async fn open(
             shards: None,
             assignor: config.group_assignor,
         },
+        rules: Some(duramen_servicebus::rule_language),
         compaction_bytes_per_second: config.compaction_bytes_per_second,
         tier: config.tier.as_ref().map(|tier| tier.open(env)).transpose()?,
     };

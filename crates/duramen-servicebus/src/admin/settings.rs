@@ -65,7 +65,10 @@ impl Properties {
             DELIVERIES,
             &keys::MAX_DELIVERIES.text(settings).parse().unwrap_or(i32::MAX).to_string(),
         );
-        all.set(FORWARD_TO, settings.get(FORWARD).map_or("", String::as_str));
+        all.set(
+            FORWARD_TO,
+            settings.get(FORWARD).or(policy.forward.as_ref()).map_or("", String::as_str),
+        );
         let path = all.get(FORWARD_DEAD);
         let topics = [topic_of(path), topic_of(&path.to_ascii_lowercase())];
         if policy.dead_letter_topic.is_none_or(|it| !topics.contains(&it)) {

@@ -9,7 +9,7 @@ use duramen_queue::keys::{self, Beginning, DeadLetters, Skip, Span};
 use super::{DEAD_LETTERS, NAME, SUBSCRIPTIONS, Use, topic_of};
 use crate::error::{Condition, Failure};
 use crate::node::Node;
-use crate::{admin, routing, rules};
+use crate::{admin, rules};
 
 /// Of a queue that was created at its first use: its first receiver decides whether it has sessions.
 const UNDECIDED: &str = "label.servicebus.undecided";
@@ -53,7 +53,8 @@ pub(crate) fn defaults(name: &str, path: &str) -> Settings {
             .map(|it| keys::DEAD_LETTERS.with(it)),
     );
     all.extend(
-        name.split_once(SUBSCRIPTIONS).map(|(_, own)| keys::FILTER.with(routing::filter_of(own))),
+        name.split_once(SUBSCRIPTIONS)
+            .map(|(_, own)| keys::FILTER.with(crate::message::recipients::filter_of(own))),
     );
     OwnedQueue::new(name, all).settings
 }

@@ -15,6 +15,10 @@ const THREE_BYTES: u32 = (1 << 24) - 1;
 /// The number of a scheduled message that became several records, or one in another topic.
 pub(crate) const SCATTERED: i64 = 0x7fff << 48;
 
+/// Is added to the place of a scheduled message in a queue that also forwarded below feature level 14.
+/// The numbers from that time are those of the destination.
+pub(crate) const IN_ENTITY: usize = 0x4000;
+
 pub(crate) fn sequence_number(place: usize, offset: Offset) -> i64 {
     ((place as u64 & 0x7fff) << 48 | (offset.get().wrapping_add(1) & OFFSETS)).cast_signed()
 }

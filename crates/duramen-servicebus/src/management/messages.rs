@@ -69,6 +69,7 @@ impl Call<'_> {
     /// The survey removes duplicates and expired messages, and knows where the dead letters end.
     async fn first_to_peek(&self, entity: &Entity) -> Result<Option<MessageId>, Failure> {
         let (place, offset) = ids::position(self.number("from-sequence-number")?);
+        let place = if entity.is_converted() { place % ids::IN_ENTITY } else { place };
         let summaries = persist(|| self.queues().survey_queue(&self.user, entity.name())).await?;
         Ok(entity.sources.get(place).zip(summaries.get(place)).map(|(source, summary)| MessageId {
             topic: source.topic.to_string(),

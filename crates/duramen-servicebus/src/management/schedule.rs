@@ -19,9 +19,11 @@ impl Call<'_> {
             _ => None,
         })?;
         let path = entity_of(self.path);
-        let topic = Targets::new(&self.client.node, &self.user).final_topic(path).await?;
+
         let mut work = Work::begin(self.link).await;
         let mut router = Router::open(&mut work, &self.user, path).await?;
+        let (topic, is_in_entity) = router.schedule_topic()?;
+        let flag = if is_in_entity { ids::IN_ENTITY } else { 0 };
         let (mut routed, mut places) = (Routed::default(), Vec::new());
         for payload in &payloads {
             let own = router.route(payload, &mut routed).await?;
@@ -32,7 +34,7 @@ impl Call<'_> {
         let stored: Vec<_> =
             routed.store(work, &self.user).await.into_iter().collect::<Result<_, _>>()?;
         let number = |at: usize| {
-            ids::sequence_number(stored[at].partition.get() as usize, stored[at].offset)
+            ids::sequence_number(stored[at].partition.get() as usize | flag, stored[at].offset)
         };
         let numbers = places.into_iter().map(|at| Value::Long(at.map_or(ids::SCATTERED, number)));
         Ok(Some(map([("sequence-numbers", Value::Array(Array(numbers.collect())))])))
@@ -40,11 +42,12 @@ impl Call<'_> {
 
     /// Cancels all that it can, even if one fails.
     pub(super) async fn unschedule(&self) -> Answer {
-        let topic =
-            Targets::new(&self.client.node, &self.user).final_topic(entity_of(self.path)).await?;
+        let mut targets = Targets::new(&self.client.node, &self.user);
         let mut answer = DONE;
         for number in self.list("sequence-numbers", as_integer)? {
             let (place, offset) = ids::position(number);
+            let topic = targets.scheduled_in(entity_of(self.path), place >= ids::IN_ENTITY).await?;
+            let place = place % ids::IN_ENTITY;
             let partition = u32::try_from(place)
                 .ok()
                 .filter(|_| place < topic.partitions.len())

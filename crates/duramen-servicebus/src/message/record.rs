@@ -1,5 +1,7 @@
 //! Converts between messages and records. What other protocols know stays readable for them.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use duramen_broker::PlainRecord;
 use duramen_queue::headers::{self, CORRELATION_ID, DELIVER_AT, MESSAGE_ID, POSTPONE, TTL};
@@ -130,6 +132,46 @@ impl Message {
         rest.put_maps(&mut sections);
         headers.extend((!sections.is_empty()).then(|| (REST.to_owned(), Some(sections.into()))));
         PlainRecord { key, value: Some(value.clone()), headers, ..PlainRecord::default() }
+    }
+
+    /// Like [`Self::from_record`], with all that [`Self::to_record`] needs to give the same headers.
+    pub(crate) fn as_sent(record: &PlainRecord) -> Self {
+        let mut message = Self::from_record(record);
+        message.header.ttl =
+            headers::ttl_ms(record).map(|it| u32::try_from(it).unwrap_or(u32::MAX));
+        let id = take_id(&mut message.properties.message_id.clone()).unwrap_or_default();
+        let stored = record.header(MESSAGE_ID).and_then(|it| str::from_utf8(it).ok());
+        let suffix = stored.and_then(|it| it.strip_prefix(&id)).unwrap_or_default();
+        message.copy_of = suffix.to_owned();
+        message
+    }
+
+    /// Returns this message, with or without its partition key at the end of its id.
+    pub(crate) fn with_keyed_id(&self, has_keyed_id: bool) -> Self {
+        let mut message = Self { copy_of: String::new(), ..self.clone() };
+        let rules = self.copy_of.strip_suffix(&message.id_suffix(true)).unwrap_or(&self.copy_of);
+        rules.clone_into(&mut message.copy_of);
+        message.copy_of = message.id_suffix(has_keyed_id);
+        message
+    }
+
+    /// Gives the record of this message the differences of another one. What Service Bus does not know stays.
+    pub(crate) fn change_record(&self, changed: &Self, record: &mut PlainRecord) {
+        let before = self.to_record(record.timestamp, None, false);
+        let after = changed.to_record(record.timestamp, None, false);
+        let old: BTreeSet<_> = before.headers.iter().collect();
+        let new: BTreeSet<_> = after.headers.iter().collect();
+        let mut stale = BTreeSet::new();
+        for (name, _) in old.symmetric_difference(&new) {
+            stale.insert(name.as_str());
+            // Another protocol stores a binary or a missing value under the plain name.
+            stale.extend(name.strip_prefix(TYPED).filter(|it| is_plain(it)));
+        }
+        record.headers.retain(|(name, _)| !stale.contains(name.as_str()));
+        record.headers.extend(after.headers.iter().filter(|it| !old.contains(it)).cloned());
+        if before.key != after.key {
+            record.key = after.key;
+        }
     }
 
     /// Returns what tells this message from others with its id, for the duplicate window.

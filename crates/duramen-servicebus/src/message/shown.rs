@@ -52,6 +52,13 @@ impl Shown {
         let mut shown = Self::new(entity, source, &peeked.record, peeked.failures);
         if peeked.status == Status::Waiting && peeked.deliveries == 0 {
             shown.0.annotate(STATE, SCHEDULED);
+            if entity.is_converted() {
+                let number = ids::sequence_number(
+                    entity.place(source) | ids::IN_ENTITY,
+                    peeked.record.offset,
+                );
+                shown.0.annotate("x-opt-sequence-number", number);
+            }
         }
         if peeked.is_deferred() { shown.deferred(None) } else { shown }
     }

@@ -4,12 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use duramen_broker::labels::is_topic_of;
+use duramen_broker::labels::servicebus::CONVERTED;
 use duramen_broker::{Operation, Resource, Session};
 use duramen_metadata::{Queue, Topic};
-use duramen_queue::keys::SESSIONS;
+use duramen_queue::keys::{self, SESSIONS};
+use duramen_queue::limits::SESSION_NAME_BYTES_MAX;
+use duramen_types::{FeatureLevel, TopicPartition};
 
 use crate::entity::{FORWARD, NAME, SUBSCRIPTIONS, Use, check_status, create, topic_of};
 use crate::error::{Condition, Failure, persist};
+use crate::message::Message;
 use crate::node::Node;
 use crate::{admin, limits};
 
@@ -26,17 +30,46 @@ pub(super) struct Target {
     pub(super) has_keyed_ids: bool,
 }
 
+impl Target {
+    pub(super) fn check_session(&self, message: &Message) -> Result<(), Failure> {
+        let session = message.properties.group_id.as_ref();
+        if !self.requires_sessions || session.is_some_and(|it| it.len() <= SESSION_NAME_BYTES_MAX) {
+            return Ok(());
+        }
+        Err(Condition::NotAllowed.because(format!("the entity requires sessions, so a message needs a SessionId of at most {SESSION_NAME_BYTES_MAX} bytes")))
+    }
+
+    pub(super) fn forwards(&self) -> bool {
+        self.queue.as_ref().is_some_and(|it| keys::forward_topic(&it.settings).is_some())
+    }
+
+    pub(super) fn is_converted(&self) -> bool {
+        self.queue.as_ref().is_some_and(|it| it.settings.contains_key(CONVERTED))
+    }
+
+    pub(super) async fn await_routing(&self, node: &Node) -> Result<(), Failure> {
+        for (partition, _) in self.topic.partitions() {
+            let id = TopicPartition { topic: self.topic.id, partition };
+            persist(|| node.broker.queues().await_routing(id)).await?;
+        }
+        Ok(())
+    }
+}
+
 /// The destinations of one call, as its user and the current metadata allow them.
 pub(crate) struct Targets<'a> {
     node: &'a Node,
     user: &'a Session,
+    /// Whether the queues apply the rules and the forwarding, as they do from feature level 14.
+    pub(super) is_direct: bool,
     /// By their names; `None` for those that do not exist.
     known: BTreeMap<String, Option<Arc<Target>>>,
 }
 
 impl<'a> Targets<'a> {
-    pub(crate) const fn new(node: &'a Node, user: &'a Session) -> Self {
-        Self { node, user, known: BTreeMap::new() }
+    pub(crate) fn new(node: &'a Node, user: &'a Session) -> Self {
+        let is_direct = node.broker.housekeeping().level() >= FeatureLevel::FOURTEEN;
+        Self { node, user, is_direct, known: BTreeMap::new() }
     }
 
     /// Checks that the user can send to an entity.
@@ -44,11 +77,22 @@ impl<'a> Targets<'a> {
         self.first(path).await.map(drop)
     }
 
-    /// Returns the topic that an entity's queues forward to, or its own.
-    pub(crate) async fn final_topic(mut self, path: &str) -> Result<Arc<Topic>, Failure> {
-        let mut target = self.first(path).await?;
+    /// Returns the topic of a scheduled message. Its number may say that it is in the entity itself.
+    pub(crate) async fn scheduled_in(
+        &mut self,
+        path: &str,
+        is_in_entity: bool,
+    ) -> Result<Arc<Topic>, Failure> {
+        let first = self.first(path).await?;
+        if is_in_entity { Ok(Arc::clone(&first.topic)) } else { self.final_topic(first) }
+    }
+
+    /// Returns the topic to which a send has forwarded below feature level 14, or the entity's own.
+    pub(super) fn final_topic(&mut self, mut target: Arc<Target>) -> Result<Arc<Topic>, Failure> {
         let mut hops = 0;
-        while let Some(next) = self.next_hop(target.queue.as_deref(), hops)? {
+        while (!self.is_direct || target.is_converted())
+            && let Some(next) = self.next_hop(target.queue.as_deref(), hops)?
+        {
             target = next;
             hops += 1;
         }

@@ -1,43 +1,55 @@
-//! The parsed rules that all links of a node share.
+//! The parsed rules that a node keeps.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex};
 
-use duramen_metadata::Queue;
+use duramen_env::Random;
+use duramen_env::panics::lock;
 
 use super::Rules;
-use crate::limits::PARSED_RULES_BYTES_MAX;
+use crate::limits::{LOOKUP_WORK, PARSED_RULES_BYTES_MAX};
 
-/// Each change of a queue makes a new definition, so its address identifies its rules.
 #[derive(Default)]
-pub(crate) struct Cache {
-    rules: BTreeMap<usize, Arc<Rules>>,
-    /// These references keep the addresses from being reused.
-    queues: Vec<Weak<Queue>>,
+pub(crate) struct Cache(Mutex<Entries>);
+
+#[derive(Default)]
+struct Entries {
+    rules: BTreeMap<String, Arc<Rules>>,
+    queues: Vec<String>,
     bytes: usize,
 }
 
 impl Cache {
-    pub(crate) fn get(&self, queue: &Arc<Queue>) -> Option<Arc<Rules>> {
-        self.rules.get(&Arc::as_ptr(queue).addr()).cloned()
+    /// Returns a queue's rules with these names and texts, and the work of finding or parsing them.
+    pub(crate) fn get<'a>(
+        &self,
+        queue: &str,
+        texts: impl Iterator<Item = (&'a str, &'a str)> + Clone,
+        random: &dyn Random,
+    ) -> (Arc<Rules>, usize) {
+        let known = lock(&self.0).rules.get(queue).cloned();
+        if let Some(rules) = known.filter(|it| it.has_texts(texts.clone())) {
+            return (rules, LOOKUP_WORK);
+        }
+        let bytes: usize = texts.clone().map(|(_, text)| text.len()).sum();
+        let rules = Arc::new(Rules::parse(texts));
+        lock(&self.0).insert(queue, &rules, random);
+        (rules, LOOKUP_WORK * bytes)
     }
+}
 
+impl Entries {
     /// Drops random entries when it is full. The oldest is the next that a large topic needs.
-    pub(crate) fn insert(
-        &mut self,
-        queue: &Arc<Queue>,
-        rules: &Arc<Rules>,
-        random: impl Fn() -> u64,
-    ) {
-        if self.rules.insert(Arc::as_ptr(queue).addr(), Arc::clone(rules)).is_none() {
-            self.queues.push(Arc::downgrade(queue));
-            self.bytes += rules.memory_bytes;
+    fn insert(&mut self, queue: &str, rules: &Arc<Rules>, random: &dyn Random) {
+        self.bytes += rules.memory_bytes;
+        match self.rules.insert(queue.to_owned(), Arc::clone(rules)) {
+            Some(old) => self.bytes -= old.memory_bytes,
+            None => self.queues.push(queue.to_owned()),
         }
         while self.bytes > PARSED_RULES_BYTES_MAX {
-            let place = usize::try_from(random() % self.queues.len() as u64).unwrap_or(0);
+            let place = usize::try_from(random.below(self.queues.len() as u64)).unwrap_or(0);
             let dropped = self.queues.swap_remove(place);
-            self.bytes -=
-                self.rules.remove(&dropped.as_ptr().addr()).map_or(0, |it| it.memory_bytes);
+            self.bytes -= self.rules.remove(&dropped).map_or(0, |it| it.memory_bytes);
         }
     }
 }
@@ -50,11 +62,11 @@ mod tests {
     fn full_cache_drops_random_rules() {
         let rules =
             Arc::new(Rules { memory_bytes: PARSED_RULES_BYTES_MAX / 2, ..Rules::default() });
-        let queues = [(); 3].map(|()| Arc::new(Queue::default()));
-        let mut cache = Cache::default();
-        for queue in &queues {
-            cache.insert(queue, &rules, || 4);
+        let mut entries = Entries::default();
+        for (queue, count) in [("a", 1), ("a", 1), ("b", 2), ("c", 2)] {
+            entries.insert(queue, &rules, &duramen_env::SeededRandom::new(1));
+            assert_eq!([entries.rules.len(), entries.queues.len()], [count; 2]);
+            assert_eq!(entries.bytes, count * rules.memory_bytes);
         }
-        assert_eq!(queues.map(|it| cache.get(&it).is_some()), [true, false, true]);
     }
 }

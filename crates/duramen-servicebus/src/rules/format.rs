@@ -52,7 +52,10 @@ impl Rule {
 
 /// Returns the readable rules of a queue, ordered by name.
 pub(crate) fn rules(settings: &Settings) -> impl Iterator<Item = (&str, Rule)> {
-    settings.iter().filter_map(|(key, value)| {
-        Some((key.strip_prefix(PREFIX)?, serde_json::from_str(value).ok()?))
-    })
+    texts(settings).filter_map(|(name, text)| Some((name, serde_json::from_str(text).ok()?)))
+}
+
+/// Returns the names and texts of all its rules.
+pub(crate) fn texts(settings: &Settings) -> impl Iterator<Item = (&str, &str)> + Clone {
+    settings.iter().filter_map(|(key, text)| Some((key.strip_prefix(PREFIX)?, text.as_str())))
 }

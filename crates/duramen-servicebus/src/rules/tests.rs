@@ -38,7 +38,7 @@ fn apply(rule: &Rule) -> Matches {
         message.application.insert(name.to_owned(), value);
     }
     let label = checked_label(&Settings::new(), "r", rule).unwrap();
-    let rules = Rules::of(&[label].into());
+    let rules = Rules::parse(crate::rules::format::texts(&[label].into()));
     let matching =
         rules.actions.iter().filter(|it| it.matches(&message, &mut Evaluation::new(&Fixed)));
     Matches {

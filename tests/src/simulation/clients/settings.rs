@@ -62,8 +62,13 @@ impl<'a> Clients<'a> {
         let plan = &world.plan;
         let rng = Rng::new(plan.seed, 1_300);
         let partitions = plan.topic(TASKS).map_or(1, |at| plan.topics[at].partitions);
+        let mut settings = Settings::draw(&rng, partitions);
+        if plan.level < duramen_types::FeatureLevel::FOURTEEN {
+            settings.initial.remove("forward");
+            settings.changes.retain(|it| it.name != "forward");
+        }
         let history = History {
-            settings: Settings::draw(&rng, partitions),
+            settings,
             tasks: Vec::new(),
             has_wrong_clocks: plan.has_wrong_clocks,
             has_tier: world.has_tier(),

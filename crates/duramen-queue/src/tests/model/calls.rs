@@ -42,6 +42,7 @@ impl Model {
             Call::Reset { to: Start::Offset(to), .. } => {
                 self.open.clear();
                 self.resets += 1;
+                self.forward_from = self.forward_from.and(Some(0));
                 self.origin = to.get().max(self.log_start);
                 self.frontier = self.origin;
             }
@@ -92,7 +93,9 @@ impl Model {
         let (mut found, range) = match self.round.call {
             Some(Call::Cancel(it)) => (self.find(|_| true), it..it.next()),
             Some(Call::Unschedule(it)) => (self.find(is_scheduled), it..it.next()),
-            Some(Call::Purge(Some(end))) => (self.deliverable(), at(0)..end),
+            Some(Call::Purge(Some(end))) => {
+                ([self.deliverable(), self.outgoing()].concat(), at(0)..end)
+            }
             Some(Call::Skip(Start::Offset(end))) => {
                 (self.find(|_| true), at(0)..end.max(at(self.log_start)))
             }
@@ -171,6 +174,7 @@ impl Model {
             _ => self.log_end(),
         };
         self.frontier = self.origin;
+        self.forward_from = self.forward_from.and(Some(0));
         if self.origin < self.log_end() {
             self.effect("start");
         }

@@ -48,7 +48,9 @@ impl Dice {
             let new = rules.with(name, self.pick(values));
             assert_eq!(Policy::parse("billing", &new.explicit()).is_ok(), new.is_valid());
             let is_set = name == "lease" || self.below(values.len() as u64 + 2) >= 2;
-            if is_set && new.is_valid() {
+            // Forwarding leaves nothing for the workers.
+            let is_skipped = name == "forward" && !self.one_in(4);
+            if is_set && !is_skipped && new.is_valid() {
                 rules = new;
             }
         }

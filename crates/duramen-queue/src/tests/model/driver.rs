@@ -198,6 +198,8 @@ impl Driver {
         let policy = Policy::parse("billing", &rules.explicit()).unwrap();
         let old = self.queue.definitions.policies.insert(FIRST, policy.clone().into());
         self.queue.leader.define(self.queue.definitions.clone());
+        let from = self.model.forward_from.unwrap_or(self.model.log_end());
+        self.model.forward_from = rules.is("forward", "out").then_some(from);
         self.model.rules = rules;
         // It is no change to set what sessions imply.
         if old.as_deref() != Some(&policy) {

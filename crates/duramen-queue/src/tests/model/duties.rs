@@ -32,6 +32,11 @@ impl Model {
                 self.assert_examined();
             }
         }
+        if self.forward_from.is_some() {
+            self.assert_none_due();
+            self.assert_examined();
+            assert_eq!(self.outgoing(), NONE, "ready messages must be forwarded");
+        }
         if self.rules.has_length() {
             self.assert_none_due();
             self.assert_examined();

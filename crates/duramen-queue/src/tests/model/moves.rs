@@ -29,6 +29,7 @@ impl Model {
             (Some(Written::Leased { .. }), _) if !is_recall => {}
             (Some(Written::Dead { .. }), _) => self.handle_dead_letter(offset),
             (_, Ok(Written::Dead { cause, .. })) => self.remove(offset, Ok(cause)),
+            (_, Err(End::Moved)) if self.is_outgoing(offset) => self.forward(offset),
             (_, Err(End::Moved)) => self.resend(offset),
             (_, Err(end)) => self.remove(offset, Err(end)),
             (Some(Written::Waiting { .. }), Ok(Written::Ready)) => {
@@ -149,6 +150,19 @@ impl Model {
         assert!(self.cancelable().contains(&offset), "nobody has canceled {offset}");
         self.round.canceled += 1;
         self.end(offset, End::Canceled);
+        self.finish_in_turn();
+    }
+
+    fn forward(&mut self, offset: u64) {
+        self.effect("forward");
+        assert_eq!(self.outgoing()[0], offset, "the oldest message goes first");
+        assert!(!self.is_expired(offset) && !self.is_exhausted(offset));
+        let mut copy = self.open[&offset].stored.record.clone();
+        copy.headers.retain(|(name, _)| name == "ttl" || !TIMING.contains(&name.as_str()));
+        copy.set_header("duramen-hops", "1");
+        self.outputs.push(copy);
+        self.round.has_removed = true;
+        self.end(offset, End::Moved);
         self.finish_in_turn();
     }
 

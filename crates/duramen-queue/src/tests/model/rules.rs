@@ -33,6 +33,7 @@ pub(super) fn values(setting: &str) -> &'static [&'static str] {
         "worker.timeout" => &["1s", "3s"],
         "sessions" => &["on"],
         "leases" => &["strict"],
+        "forward" => &["out"],
         _ => panic!("the model needs values and a rule for the setting {setting}"),
     }
 }

@@ -122,6 +122,7 @@ pub(super) struct Model {
     pub(super) log: Vec<Stored>,
     pub(super) log_start: u64,
     pub(super) origin: u64,
+    pub(super) forward_from: Option<u64>,
     pub(super) frontier: u64,
     pub(super) resets: u32,
     pub(super) open: BTreeMap<u64, Message>,
@@ -168,6 +169,15 @@ impl Model {
         self.message(offset).is_deferred = false;
     }
 
+    pub(super) fn is_outgoing(&self, offset: u64) -> bool {
+        self.open[&offset].state == State::Ready
+            && self.forward_from.is_some_and(|from| offset >= from)
+    }
+
+    pub(super) fn outgoing(&self) -> Vec<u64> {
+        self.open.keys().copied().filter(|it| self.is_outgoing(*it)).collect()
+    }
+
     /// Whether a message holds back the later ones of its key.
     pub(super) fn is_in_line(&self, message: &Message) -> bool {
         match message.state {
@@ -181,6 +191,7 @@ impl Model {
     /// Returns the messages of a key in their order. A delayed one joins behind those that began.
     pub(super) fn line(&self, key: Option<u8>) -> Vec<u64> {
         let mut line = self.find(|it| key.is_some() && it.key == key && self.is_in_line(it));
+        line.retain(|it| !self.is_outgoing(*it));
         line.sort_by_cached_key(|it| (!self.open[it].is_leased(), self.open[it].deliveries == 0));
         line
     }
@@ -195,6 +206,7 @@ impl Model {
     pub(super) fn deliverable(&self) -> Vec<u64> {
         let mut firsts = BTreeMap::new();
         let mut ready = self.find(|it| it.state == State::Ready);
+        ready.retain(|it| !self.is_outgoing(*it));
         ready.retain(|offset| {
             let key = self.open[offset].key;
             key.is_none() || firsts.entry(key).or_insert_with(|| self.line(key)[0]) == offset

@@ -15,7 +15,7 @@ pub(super) const RULE_MARK: &str = "mark";
 pub(super) enum Action {
     /// Writes with the SDK.
     Produce { topic: Name },
-    /// Writes with Service Bus, so that rules and forwarding apply.
+    /// Writes with Service Bus.
     Send { topic: Name },
     /// Finishes a message of anyone's subscription with an output.
     Output { topic: Name, owner: Name, to: Name },

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use duramen_client::ConsumerRecord;
-use duramen_queue::headers::DEAD_ERROR;
+use duramen_queue::headers::{DEAD_ERROR, HOPS};
 
 use super::action::{Action, Change, Name, RULE_MARK, Setting};
 use super::permissions::Permissions;
@@ -111,6 +111,19 @@ impl<'a> History<'a> {
             }
         };
         let header = |key: &str| record.headers.iter().find(|it| it.key == key);
+        // A queue forwards with the current permission of the setting's owner.
+        if header(HOPS).is_some() {
+            let sent = mark_in(record.value.as_deref())
+                .and_then(|it| self.attempts.borrow().get(it).copied())
+                .ok_or_else(unknown)?;
+            let mut forwards = GUARDED.into_iter().flat_map(|from| self.forwards(from));
+            if !forwards.any(|(user, next)| {
+                next == to && self.permissions.of(user, to).may_write(sent.began, Duration::MAX)
+            }) {
+                return Err(format!("{to}/{} was forwarded without permission", record.offset));
+            }
+            return Ok("guarded_forwards");
+        }
         // The authors of a message have no say in where its dead letter goes.
         if let Some(error) = header(DEAD_ERROR) {
             return check(error.value.as_deref()).map(|_| "guarded_dead_letters");

@@ -140,6 +140,8 @@ impl<'a> User<'a> {
                 rule["do"] = json!([format!("SET {RULE_MARK} = '{mark}'"), {}]);
             }
             edit = edit.set(format!("{RULE}all"), rule.to_string());
+            // Only a further copy is stored in the topic.
+            edit = edit.set(format!("{RULE}plain"), json!({ "if": "true" }).to_string());
         }
         for (key, setting) in [(FORWARD, change.forward), ("dead.letters", change.dead_letters)] {
             edit = match setting {

@@ -79,6 +79,7 @@ fn check_one(history: &History, task: &Task, delivery: &Delivery) -> Result<(), 
         (filters.iter().all(|it| task.is_excluded_by(it)), "does not match the filter"),
         (history.tasks.iter().any(is_original), "is a duplicate"),
         (is_expired, "has expired"),
+        (!settings.may_be("forward", "none", life), "was not forwarded"),
         (call.end + error < task.sent + task.delay, "is early"),
         (delivery.attempt > settings.most("max.deliveries", life), "exceeds max.deliveries"),
     ])

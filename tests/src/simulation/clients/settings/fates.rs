@@ -81,8 +81,12 @@ impl Case<'_> {
         } else {
             self.allows(&fate.reason)
         };
-        let may_copy =
-            |cause: &String| self.may_be("dead.letters", DEAD_TASKS) && self.may_die(cause);
+        let may_copy = |cause: &String| {
+            if cause.is_empty() {
+                return self.may_forward();
+            }
+            self.may_be("dead.letters", DEAD_TASKS) && self.may_die(cause)
+        };
         let has_escaped = history.settings.stays("poison", "park", &EVER)
             && task.deliveries.iter().any(|it| it.is_head)
             && self.poisons().any(|it| it.precedes(task) && it.delay.is_zero());
@@ -110,6 +114,7 @@ impl Case<'_> {
         let lacks_copy = !is_copied && self.stays("dead.letters", DEAD_TASKS);
         match reason {
             _ if task.is_before_start => reason == "before-start" && !is_copied,
+            _ if fate.copies.iter().any(String::is_empty) => reason == "moved",
             // A late worker can finish a dead letter, unless leases are strict.
             "done" => {
                 let is_strict = settings.has_sessions() || self.stays("leases", "strict");
@@ -137,6 +142,11 @@ impl Case<'_> {
             "duplicate" => history.tasks.iter().any(|it| self.may_repeat(it)),
             _ => false,
         }
+    }
+
+    fn may_forward(&self) -> bool {
+        let filters = self.history.settings.values("filter", &self.life);
+        self.may_be("forward", DEAD_TASKS) && !filters.iter().all(|it| self.task.is_excluded_by(it))
     }
 
     fn may_die(&self, cause: &str) -> bool {

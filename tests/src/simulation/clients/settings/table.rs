@@ -47,6 +47,8 @@ fn choices(name: &str) -> (u64, &'static [&'static str]) {
         "worker.timeout" => (30, &["1s", "3s", "none"]),
         "sessions" => (35, &["on", "on", "off"]),
         "leases" => (50, &["strict", "strict", "lenient"]),
+        // These copies have no cause of death.
+        "forward" => (20, &[DEAD_TASKS, DEAD_TASKS, "none"]),
         _ => (0, &[]),
     }
 }

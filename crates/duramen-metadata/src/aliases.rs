@@ -1,0 +1,105 @@
+//! Converts the released label of Service Bus's `ForwardTo` into the setting `forward`.
+//!
+//! The state machine does this, because a change that was planned before `cluster finalize` can be
+//! committed after it. The label stays, so that a declaration reads back as it was made.
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::{Queue, QueueChange, State, is_topic_name};
+
+/// Separates the names of a topic and of its subscription.
+pub const SUBSCRIPTIONS: &str = "/subscriptions/";
+
+/// Ends the name of a dead-letter queue.
+pub const DEAD_LETTERS: &str = "/$deadletterqueue";
+/// Of a queue: the path of the entity that gets its new messages instead.
+pub const FORWARD: &str = "label.servicebus.forward";
+
+/// Precedes the name of a rule in the key of its label.
+pub const RULE: &str = "label.servicebus.rule.";
+/// Of a queue: before feature level 14, its scheduled messages were stored at the destination.
+pub const CONVERTED: &str = "label.servicebus.forward.converted";
+
+const SETTING: &str = "forward";
+
+/// Returns a path in lower case. A queue or topic that another protocol has created keeps its case.
+#[must_use]
+pub fn name_of(state: &State, path: &str) -> String {
+    let mut name = path.to_ascii_lowercase();
+    let end = name.find(SUBSCRIPTIONS).or_else(|| name.find("/$")).unwrap_or(name.len());
+    let exists = |name: &str| state.queues().get(name).is_some() || state.topic(name).is_some();
+    if exists(&path[..end]) && !exists(&name[..end]) {
+        name.replace_range(..end, &path[..end]);
+    }
+    name
+}
+
+/// Returns the topic that a queue, a topic or a subscription uses.
+#[must_use]
+pub fn topic_of(name: &str) -> String {
+    match name.split_once(SUBSCRIPTIONS) {
+        Some((parent, _)) if !name.ends_with(DEAD_LETTERS) => topic_name(parent, 0),
+        _ => topic_name(name, 0),
+    }
+}
+
+/// Returns the topic with the messages of an AMQP queue. Its name starts like that of the queue, so
+/// that a permission for a prefix covers both. Below feature level 9, priorities need several levels.
+#[must_use]
+pub fn topic_name(queue: &str, level: usize) -> String {
+    if level == 0 && is_topic_name(queue) {
+        return queue.to_owned();
+    }
+    let allowed = |it: char| if it.is_ascii_alphanumeric() || ".-".contains(it) { it } else { '_' };
+    let start: String = queue.chars().take(200).map(allowed).collect();
+    format!("{start}.{level}.{:016x}", xxh3_64(queue.as_bytes()))
+}
+
+impl QueueChange {
+    pub(crate) fn writes_forwarding(&self) -> bool {
+        self.writes(SETTING) || self.writes(FORWARD)
+    }
+
+    pub(crate) fn sets_rule(&self) -> bool {
+        self.set.keys().any(|key| key.starts_with(RULE))
+    }
+}
+
+fn setting_of(state: &State, path: &str) -> String {
+    let topic = topic_of(&name_of(state, path));
+    if topic == "none" { format!("topic:{topic}") } else { topic }
+}
+
+/// Returns the queues that feature level 14 changes.
+pub(crate) fn converted_queues(state: &State) -> Vec<Queue> {
+    let mut converted = Vec::new();
+    for queue in state.queues().iter().filter(|it| it.holder.is_none()) {
+        let Some(path) = queue.settings.get(FORWARD) else { continue };
+        let mut queue = Queue::clone(queue);
+        queue.settings.insert(SETTING.to_owned(), setting_of(state, path));
+        if !queue.name.contains(SUBSCRIPTIONS) {
+            queue.settings.insert(CONVERTED.to_owned(), true.to_string());
+        }
+        converted.push(queue);
+    }
+    converted
+}
+
+/// After a change, makes the label and the setting agree, and records the owners.
+pub(crate) fn complete(state: &State, queue: &mut Queue, change: &QueueChange) {
+    if change.sets_rule() {
+        queue.owners.rules.clone_from(&change.author);
+    }
+    if !change.writes_forwarding() {
+        return;
+    }
+    let settings = &mut queue.settings;
+    match (change.set.get(FORWARD), change.set.contains_key(SETTING)) {
+        (Some(_), true) => {}
+        (Some(path), false) => drop(settings.insert(SETTING.to_owned(), setting_of(state, path))),
+        (None, true) => settings.retain(|key, _| !key.starts_with(FORWARD)),
+        (None, false) => settings.retain(|key, _| !key.starts_with(FORWARD) && key != SETTING),
+    }
+    queue.owners.forward =
+        if settings.contains_key(SETTING) { change.author.clone() } else { None };
+}
