@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 from azure.core.pipeline.transport import RequestsTransport
 from azure.servicebus import ServiceBusClient, ServiceBusMessage
-from azure.servicebus.management import ServiceBusAdministrationClient
+from azure.servicebus.management import ServiceBusAdministrationClient, SqlRuleAction, SqlRuleFilter
 from secured import wait_for
 
 
@@ -37,6 +37,14 @@ def without_client_pauses(monkeypatch):
         monkeypatch.setattr(f"azure.servicebus._servicebus_{module}.time", SimpleNamespace(**vars(time) | {"sleep": lambda _: None}))
 
 
+def subscribe(admin, topic, name, condition, action=None, **properties):
+    """Creates a subscription whose only rule is named `r`. Returns the name of its queue."""
+    admin.create_subscription(topic, name, **properties)
+    admin.create_rule(topic, name, "r", filter=SqlRuleFilter(condition), action=action and SqlRuleAction(action))
+    admin.delete_rule(topic, name, "$Default")
+    return f"{topic}/subscriptions/{name}"
+
+
 def send(client, entity, *bodies, **properties):
     with client.get_queue_sender(entity) as sender:
         for body in bodies:
@@ -50,8 +58,9 @@ def receive(receiver, count=1):
     return messages
 
 
-def peek(receiver):
-    return receiver.peek_messages(250, sequence_number=1)
+def peek(receiver, at_least=0):
+    """Forwarded messages and further copies arrive after their send, so this can wait for them."""
+    return wait_for(lambda: len(it := receiver.peek_messages(250, sequence_number=1)) >= at_least and [it], f"fewer than {at_least} messages")[0]
 
 
 def texts(messages):

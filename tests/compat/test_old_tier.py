@@ -72,6 +72,15 @@ def check_periodic_message_returns(nodes, group):
         amazon.delete_message(QueueUrl=url, ReceiptHandle=message["ReceiptHandle"])
 
 
+def migrate(nodes, expected):
+    """Feature level 14 turns the label of ForwardTo into a setting. The queue then reads its backlog without a worker."""
+    name = "bus-events/subscriptions/large"
+    expected["queues"][name]["settings"]["forward"] = "bus-inbox"
+    # The only record is marked for another subscription.
+    expected["queues"][name]["partitions"][0] |= {"backlog": 0, "ended": {"filtered": 1}}
+    wait_for(lambda: nodes.json(f"queue describe {name}")["partitions"][0].get("backlog") == 0, f"{name} keeps its backlog")
+
+
 def test_directories_of_9ec187b5_open_whole(tmp_path):
     old = unpack("9ec187b5", tmp_path)
     with Nodes(PROGRAM, tmp_path) as nodes:
@@ -85,6 +94,7 @@ def test_directories_of_9ec187b5_open_whole(tmp_path):
         expected = contents.read(nodes, SECTIONS)
 
         nodes.run("cluster finalize")
+        migrate(nodes, expected)
         check_after_writes_and_restart(nodes, expected, SECTIONS, TIER)
         check_producer_continues(nodes, old["kept"])
         check_credentials(nodes, old["kept"])
@@ -114,6 +124,7 @@ def test_copy_of_9ec187b5_is_restored_whole(tmp_path, source, name):
         assert nodes.json(f"verify {source}")["sound"]
         nodes.start([1], TIER)
         nodes.run(f"restore backup --security {ADMIN}" if source == "backup" else "restore tier")
+        migrate(nodes, old[name])
         contents.check(contents.read_restored(nodes, later_entities), old[name])
         # A restore ends the lease of the message 2.
         check_cold_queues(nodes, 2)

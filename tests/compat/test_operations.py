@@ -10,10 +10,16 @@ import os
 import shutil
 import subprocess
 import time
+from datetime import UTC, datetime
 
 import pytest
 from applications import Kafka, Native
+from azure.servicebus import ServiceBusMessage
+from old_data.later_state import bus_address
+from old_data.nodes import Nodes
 from secured import ADMIN, HOST, PROGRAM, Servers, size, wait_for
+from servicebus_helpers import admin_client, bus_client, peek, send, subscribe, texts
+from servicebus_load import Senders
 
 LONG = 300
 # The clients report closed connections and long retries. No call of the application fails.
@@ -143,6 +149,93 @@ def test_console_counts_all_leaders_while_versions_are_mixed(tmp_path):
         servers.run("topic create single --partitions 6 --replicas 1", login="")
         wait_for(lambda: sum(leaders()) == 6, "leaders are missing")
         assert leaders()[0] < 6
+
+
+@pytest.fixture
+def older_nodes(tmp_path):
+    """A cluster of the older program, whose Service Bus queue `hop` forwards to `end`."""
+    older = os.environ.get("DURAMEN_OLDER") or pytest.skip("DURAMEN_OLDER is not set")
+    with Nodes(older, tmp_path) as nodes, admin_client(bus_address(nodes)) as admin:
+        nodes.start()
+        admin.create_queue("end")
+        admin.create_queue("hop", forward_to="end")
+        yield nodes
+
+
+def upgrade(nodes, node):
+    nodes.stop([node])
+    nodes.program = PROGRAM
+    nodes.start([node])
+
+
+def take_up_to_last(client, queue):
+    """Returns the text and the property `marks` of each message before the one with the text "last"."""
+    taken = []
+    with client.get_queue_receiver(queue, receive_mode="receiveanddelete") as receiver:
+        wait_for(lambda: taken.extend(receiver.receive_messages(500, max_wait_time=2)) or "last" in texts(taken), queue)
+    return [(str(it), (it.application_properties or {}).get(b"marks")) for it in taken if str(it) != "last"]
+
+
+def test_rules_and_forwarding_apply_once_while_versions_are_mixed(older_nodes):
+    nodes, addresses = older_nodes, [bus_address(older_nodes, it) for it in (1, 2, 3)]
+    # A second application of this action would give another result.
+    action = "SET n = n + 30; SET marks = n"
+    with admin_client(addresses[0]) as admin:
+        admin.create_topic("events")
+        filtering, acting = subscribe(admin, "events", "filtering", "n % 2 = 0"), subscribe(admin, "events", "acting", "n % 3 = 0", action)
+        forwarding = subscribe(admin, "events", "forwarding", "n % 5 = 0 OR n IS NULL", action, forward_to=admin.create_queue("inbox").name)
+    with Senders(addresses, "events") as events, Senders(addresses, "hop") as hops:
+        for node in [None, 1, 2, 3]:
+            if node:
+                upgrade(nodes, node)
+            for it in events, hops:
+                it.advance()
+                nodes.produce(it.entity, ["before"])
+        nodes.run("cluster finalize")
+        for it in events, hops:
+            it.advance(30)
+    with bus_client(addresses[0]) as client:
+        for entity in ["events", "hop"]:
+            nodes.produce(entity, ["after"])
+            send(client, entity, "last", application_properties={"n": 0})
+        native = {}
+        for queue, senders, divisor, acts in [(filtering, events, 2, False), (acting, events, 3, True), ("inbox", events, 5, True), ("end", hops, 1, False)]:
+            taken = take_up_to_last(client, queue)
+            native[queue] = [text for text, _ in taken if not text.isdigit()]
+            numbered = sorted((int(text), marks) for text, marks in taken if text.isdigit())
+            print(f"\n{queue}: {len(numbered)} messages of {len(senders.acknowledged)} acknowledged and {len(senders.failed)} failed sends", end="")
+            # A failed send may have been stored.
+            sent = sorted(senders.acknowledged | {number for number, _ in numbered})
+            assert numbered == [(it, it + 30 if acts else None) for it in sent if it % divisor == 0], queue
+        native |= {it: texts(peek(client.get_queue_receiver(it))) for it in [forwarding, "hop"]}
+        assert native == dict.fromkeys([filtering, acting, forwarding, "hop"], ["before"] * 4) | {"inbox": ["after"], "end": ["after"]}
+
+
+def test_scheduled_messages_keep_their_numbers_after_versions_are_mixed(older_nodes):
+    nodes = older_nodes
+
+    def schedule(*bodies):
+        with bus_client(bus_address(nodes), retry_total=3) as client:
+            return client.get_queue_sender("hop").schedule_messages([ServiceBusMessage(it) for it in bodies], datetime(2200, 1, 1, tzinfo=UTC))
+
+    # The same offsets are used in both topics, so a number that selects the wrong topic cancels another message.
+    old = schedule("old 0", "old 1")
+    upgrade(nodes, 1)
+    old += schedule("old 2")
+    for node in [2, 3]:
+        upgrade(nodes, node)
+    nodes.run("cluster finalize")
+    wait_for(lambda: "feature level 13" not in nodes.run(f"cluster describe --servers {nodes.address('grpc')}"))
+    new = schedule("new 0", "new 1", "new 2")
+    with bus_client(bus_address(nodes)) as client:
+        sender, end, hop = client.get_queue_sender("hop"), client.get_queue_receiver("end"), client.get_queue_receiver("hop")
+        peeked = [it.sequence_number for it in peek(hop)]
+        assert peeked == new
+        left = [f"{age} {it}" for age in ["old", "new"] for it in range(3)]
+        for text, number in [("old 0", old[0]), ("new 1", new[1]), ("new 2", peeked[2]), ("old 2", old[2])]:
+            sender.cancel_scheduled_messages(number)
+            left.remove(text)
+            assert texts(peek(end) + peek(hop)) == left
 
 
 def test_many_partitions(tmp_path):

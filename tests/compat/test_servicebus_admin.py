@@ -10,7 +10,7 @@ from azure.core.exceptions import HttpResponseError, ResourceExistsError, Resour
 from azure.servicebus import ServiceBusClient, ServiceBusMessage
 from azure.servicebus.management import AuthorizationRule, CorrelationRuleFilter, FalseRuleFilter, SqlRuleAction, SqlRuleFilter
 from conftest import Cluster
-from servicebus_helpers import admin_client
+from servicebus_helpers import admin_client, peek
 
 
 @pytest.fixture(scope="module")
@@ -110,13 +110,17 @@ def test_forwarded_messages_are_counted(admin, bus):
         sender.send_messages([ServiceBusMessage(it) for it in "abc"])
         sender.schedule_messages(ServiceBusMessage("d"), datetime.now(UTC) + timedelta(hours=1))
     with bus.get_queue_receiver("end", max_wait_time=10) as receiver:
+        peek(receiver, 3)
         receiver.defer_message(receiver.receive_messages()[0])
         receiver.dead_letter_message(receiver.receive_messages()[0])
     with bus.get_queue_receiver("end", sub_queue="deadletter") as receiver:
         assert receiver.receive_messages(max_wait_time=10)
     counts = admin.get_queue_runtime_properties("end")
-    assert (counts.active_message_count, counts.scheduled_message_count) == (2, 1)
-    assert (counts.dead_letter_message_count, counts.total_message_count) == (1, 4)
+    assert (counts.active_message_count, counts.scheduled_message_count) == (2, 0)
+    assert (counts.dead_letter_message_count, counts.total_message_count) == (1, 3)
+    # A scheduled message is forwarded when it is due.
+    counts = admin.get_queue_runtime_properties("start")
+    assert (counts.active_message_count, counts.scheduled_message_count, counts.total_message_count) == (0, 1, 1)
 
 
 def test_target_of_dead_letters_is_deleted_only_after_its_source(admin):
@@ -172,7 +176,7 @@ def test_copies_of_rules_are_no_duplicates_of_each_other(admin, bus):
     admin.create_rule("copied", "all", "marked", action=SqlRuleAction("SET seen = 1"))
     with bus.get_topic_sender("copied") as sender, bus.get_subscription_receiver("copied", "all") as receiver:
         sender.send_messages([ServiceBusMessage("a", message_id="once") for _ in range(2)])
-        assert [it.message_id for it in receiver.peek_messages(9)] == ["once", "once"]
+        assert [it.message_id for it in peek(receiver, 2)] == ["once", "once"]
 
 
 def test_sql_action_needs_an_expression(admin):

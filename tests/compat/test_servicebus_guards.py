@@ -15,10 +15,12 @@ from azure.servicebus import ServiceBusMessage
 from azure.servicebus.management import SqlRuleAction
 from capped import capped
 from conftest import Cluster
-from secured import PATIENCE, PROGRAM, Servers
+from protocols import sqs
+from secured import PATIENCE, PROGRAM, Servers, wait_for
 from servicebus_helpers import peek, send, texts, without_client_pauses  # noqa: F401
 from signing import create_key, run
 from test_servicebus_security import Login, is_denied
+from test_sqs import Queue, bodies, ended_task, redrive_to
 
 pytestmark = pytest.mark.timeout(180)
 
@@ -48,9 +50,9 @@ class User(Login):
         done = subprocess.run([PROGRAM, *words], capture_output=True, text=True, timeout=PATIENCE)
         return done.stderr if done.returncode else None
 
-    def messages(self, queue):
+    def messages(self, queue, at_least=0):
         with self.connect() as client:
-            return peek(client.get_queue_receiver(queue))
+            return peek(client.get_queue_receiver(queue), at_least)
 
     def send(self, entity, *bodies, **properties):
         with self.connect() as client:
@@ -62,6 +64,12 @@ def cluster():
     started = Cluster(1, "--secure")
     yield started
     started.stop()
+
+
+@pytest.fixture
+def finalized():
+    """Whether queues apply rules and forwarding. test_servicebus_before_finalize.py runs some of these tests without that."""
+    return True
 
 
 @pytest.fixture(scope="module")
@@ -114,6 +122,19 @@ def cap(cluster, root, payments, connect):
     return lambda **limits: capped(cluster.nodes[1]["pid"], call, **limits)
 
 
+@pytest.fixture
+def check_held(cluster, root, topic, subscription, payments, finalized):
+    """Checks that the subscription refuses to forward the topic's first message."""
+
+    def check():
+        assert len(root.messages(subscription)) == 1
+        if finalized:
+            wait_for(lambda: "cannot forward" in run(cluster, f"queue explain {subscription} {topic}/0/0"), "forwarding is not held")
+        assert root.messages(payments) == []
+
+    return check
+
+
 def keys_in(root, topic):
     assert root.command(f"queue create all-{topic} --topic {topic}", {"start": "earliest"}) is None
     return [it.session_id for it in root.messages(f"all-{topic}")]
@@ -123,7 +144,7 @@ def doctor(cluster):
     return run(cluster, "doctor --json", check=False)
 
 
-def test_action_needs_write_on_its_topic(root, shop, topic, subscription):
+def test_action_needs_write_on_its_topic(root, shop, topic, subscription, finalized):
     assert is_denied(lambda: shop.admin.create_rule(topic, "shop", "r", action=SqlRuleAction(ACTION)))
     for rule in [FORGING, FORGING.replace('"do"', '"d\\u006f"'), json.dumps(["true", [ACTION, {}]])]:
         assert "write" in shop.command(f"queue alter {subscription}", {RULE + "r": rule}).lower()
@@ -132,7 +153,7 @@ def test_action_needs_write_on_its_topic(root, shop, topic, subscription):
     shop.allow("write", f"--topic {topic}")
     shop.admin.create_rule(topic, "shop", "r", action=SqlRuleAction(ACTION))
     root.send(topic, "a", session_id="bob")
-    assert [it.session_id for it in shop.messages(subscription)] == ["ann", "bob"]
+    assert [it.session_id for it in shop.messages(subscription, 2)] == (["bob", "ann"] if finalized else ["ann", "bob"])
 
 
 def test_forwarding_and_its_rules_need_write_on_the_destination(root, shop, topic, subscription, payments):
@@ -142,33 +163,88 @@ def test_forwarding_and_its_rules_need_write_on_the_destination(root, shop, topi
     assert is_denied(shop.admin.create_rule, topic, "shop", "wider")
     assert payments in shop.command(f"queue alter {subscription} --reset {WRITES}")
     root.send(topic, "a")
-    assert texts(root.messages(payments)) == ["a"]
+    assert texts(root.messages(payments, 1)) == ["a"]
 
 
-def test_action_of_a_reader_applies_only_in_its_own_queue(root, shop, topic, subscription):
+def test_sender_needs_no_write_on_the_destination(root, shop, topic, payments):
+    root.admin.create_subscription(topic, "s", forward_to=payments)
+    shop.allow("write", f"--topic {topic}")
+    assert is_denied(shop.send, payments, "direct")
+    shop.send(topic, "a")
+    assert texts(root.messages(payments, 1)) == ["a"]
+
+
+@pytest.mark.parametrize("key", ["forward", FORWARD])
+def test_forwarding_waits_while_its_owner_lacks_write(cluster, root, shop, topic, subscription, payments, check_held, key):
+    shop.allow("write", f"--topic {payments}")
+    assert shop.command(f"queue alter {subscription}", {key: payments}) is None
+    run(cluster, f"acl remove --for {shop.name} --allow write --topic {payments}")
+    root.send(topic, "a")
+    check_held()
+    report = doctor(cluster)
+    assert "forwarding-held" in report and f"forward={payments}" in report
+    shop.allow("write", f"--topic {payments}")
+    assert texts(root.messages(payments, 1)) == ["a"]
+    assert f"forward={payments}" not in doctor(cluster)
+
+
+def test_changing_what_is_forwarded_needs_write_on_the_destination(root, shop, topic, payments):
+    queue, own = f"{topic}_jobs", shop.admin.create_topic(f"{topic}_own").name
+    assert shop.command(f"queue create {queue} --topic {topic}", {"filter": "key == a"}) is None
+    assert root.command(f"queue alter {queue}", {"forward": payments}) is None
+    assert shop.command(f"queue alter {queue}", {"lease": "10s"}) is None
+    assert shop.command(f"queue reset {queue} --to latest") is None
+    changes = [f"alter {queue} --set filter=key==b", f"alter {queue} --reset filter", f"alter {queue} --topic {own}", f"reset {queue} --to earliest"]
+    changes.append(f"create {queue}2 --topic {topic} --set forward={payments}")
+    for it in changes:
+        assert payments in str(shop.command(f"queue {it}")), it
+    shop.allow("write", f"--topic {payments}")
+    for it in changes:
+        assert shop.command(f"queue {it}") is None
+
+
+def test_sqs_move_needs_describe_on_the_queue_that_it_returns_to(cluster, root, shop):
+    operator, mover = (sqs.connect(cluster.nodes[1]["sqs"], (it.id, it.key), it.ca) for it in [root, shop])
+    dead = Queue(operator)
+    source = Queue(operator, RedrivePolicy=redrive_to(dead, 1))
+    source.send("a")
+    source.take(VisibilityTimeout=0)
+    wait_for(lambda: dead.counts() == [1, 0, 0])
+    for resource in [f"--queue {dead.name}", f"--topic {dead.name}", f"--topic {source.name}"]:
+        shop.allow("all", resource)
+    mover.start_message_move_task(SourceArn=dead.arn)
+    assert (ended_task(dead)["Status"], dead.counts(), source.counts()) == ("FAILED", [1, 0, 0], [0, 0, 0])
+    shop.allow("describe", f"--queue {source.name}")
+    mover.start_message_move_task(SourceArn=dead.arn)
+    assert (ended_task(dead)["Status"], bodies(source.take())) == ("COMPLETED", ["a"])
+
+
+def test_action_of_a_reader_applies_only_in_its_own_queue(root, shop, topic, subscription, finalized):
     own = shop.admin.create_queue(f"{topic}_own").name
     assert shop.command(f"queue alter {subscription}", {FORWARD: own, RULE + "$Default": FORGING}) is None
     root.send(topic, "a", session_id="bob")
-    assert [it.session_id for it in shop.messages(own)] == ["ann"]
+    assert [it.session_id for it in shop.messages(own, 1)] == ["ann"]
     shop.admin.delete_queue(own)
     root.send(topic, "b", session_id="bob")
     assert texts(shop.messages(subscription)) == ["b"]
-    assert keys_in(root, topic) == ["bob"]
+    assert keys_in(root, topic) == (["bob", "bob"] if finalized else ["bob"])
 
 
-def test_unchecked_labels_need_the_permissions_of_the_creator(cluster, root, shop, topic, subscription, payments):
+def test_unchecked_labels_need_the_permissions_of_the_creator(cluster, root, shop, topic, subscription, payments, check_held, finalized):
     # An operator can store labels as an earlier version did.
     assert root.command(f"queue alter {subscription} --reset {WRITES}", {FORWARD: payments, RULE + "$Default": FORGING}) is None
     root.send(topic, "a", session_id="bob")
-    assert root.messages(payments) == []
+    check_held()
     assert [it.session_id for it in shop.messages(subscription)] == ["bob"]
     assert "servicebus-suspended" in doctor(cluster)
     shop.allow("write", f"--topic {payments}")
     root.send(topic, "b")
-    assert texts(root.messages(payments)) == ["b"]
-    assert "servicebus-unchecked" in doctor(cluster)
+    expected = ["a", "b"] if finalized else ["b"]
+    assert texts(root.messages(payments, len(expected))) == expected
+    report = doctor(cluster)
+    assert "servicebus-unchecked" in report and subscription in report
     assert shop.command(f"queue alter {subscription}", {FORWARD: payments}) is None
-    assert "servicebus-unchecked" not in doctor(cluster)
+    assert subscription not in doctor(cluster)
 
 
 def test_unchecked_forwarding_outlives_the_creator_of_both_entities(cluster, root, shop, topic, subscription):
@@ -176,25 +252,27 @@ def test_unchecked_forwarding_outlives_the_creator_of_both_entities(cluster, roo
     assert root.command(f"queue alter {subscription} --reset {WRITES}", {FORWARD: own}) is None
     run(cluster, f"acl add --for {shop.name} --deny write --topic {own}")
     root.send(topic, "a")
-    assert texts(root.messages(own)) == ["a"]
+    assert texts(root.messages(own, 1)) == ["a"]
 
 
-def test_unchecked_forwarding_resumes_for_an_operator_but_not_for_an_owner_of_dead_letters(root, shop, topic, subscription, payments):
+def test_unchecked_forwarding_resumes_for_an_operator_but_not_for_an_owner_of_dead_letters(root, shop, topic, subscription, payments, check_held, finalized):
     assert root.command(f"queue alter {subscription} --reset {WRITES}", {FORWARD: payments}) is None
     shop.allow("all", f"--queue {payments}")
     shop.allow("read", f"--topic {payments}")
     assert shop.command(f"queue alter {payments}", {"dead.letters": shop.admin.create_topic(f"{topic}_own").name}) is None
     root.send(topic, "a")
+    check_held()
     shop.allow("alter", "--cluster")
     root.send(topic, "b")
-    assert texts(root.messages(payments)) == ["b"]
+    expected = ["a", "b"] if finalized else ["b"]
+    assert texts(root.messages(payments, len(expected))) == expected
 
 
-def test_new_owner_of_dead_letters_resumes_no_label(root, topic, subscription, payments):
+def test_new_owner_of_dead_letters_resumes_no_label(root, topic, subscription, payments, check_held):
     assert root.command(f"queue alter {subscription} --reset {WRITES}", {FORWARD: payments}) is None
     assert root.command(f"queue alter {subscription}", {"dead.letters": payments}) is None
     root.send(topic, "a")
-    assert root.messages(payments) == []
+    check_held()
 
 
 def test_permissive_node_confirms_no_label(tmp_path):
@@ -215,6 +293,7 @@ def test_action_replaces_no_compacted_value(root, topic, payments):
     for it in [topic, payments]:
         assert root.command(f"topic alter {it} --config cleanup.policy=compact --yes") is None
     root.send(topic, "a", session_id="bob")
+    root.messages(payments, 1)
     assert [keys_in(root, it) for it in [topic, payments]] == [["bob"], ["bob"]]
     assert texts(root.messages(f"{topic}/subscriptions/kept")) == ["a"]
     assert "compacted" in root.command(f"queue alter {topic}/subscriptions/kept", {RULE + "r": FORGING})
@@ -328,28 +407,17 @@ def set_rules(shop, topic, count, expression, parameters):
 SLOW = message(a=text("a" * 2_000), b=text("%" + "a" * 1_000 + "b"))
 
 
-def test_slow_rules_are_capped(cap, connect, shop, topic):
+def test_slow_rules_make_dead_letters(cluster, cap, connect, shop, topic):
     set_rules(shop, topic, 270, "a LIKE b", {})
     peer = connect(shop.token)
     link = peer.attach(topic)
     with cap():
-        assert b"too much work" in peer.send(link, batch([SLOW] * 340), BATCH)
-    assert ACCEPTED in peer.send(link, message(a=text("a"), b=text("a")))
-    assert len(shop.messages(f"{topic}/subscriptions/s")) == 1
+        assert ACCEPTED in peer.send(link, batch([SLOW] * 10 + [message(a=text("a"), b=text("a"))]), BATCH)
+        assert len(shop.messages(f"{topic}/subscriptions/s", 1)) == 1
+    assert run(cluster, f"dlq list {topic}/subscriptions/s --json").count("too much work") == 10
 
 
-def test_slow_rules_end_with_their_link(cap, connect, shop, topic):
-    set_rules(shop, topic, 270, "a LIKE b", {})
-    peer = connect(shop.token)
-    link = peer.attach(topic)
-    with cap():
-        for _ in range(100):
-            peer.transfer(link, SLOW)
-        peer.put(described(amqp1.DETACH, uint(link), TRUE))
-        assert b"long work" in peer.expect(amqp1.DETACH)
-
-
-def test_short_transfers_are_stored_after_their_link_has_closed(connect, shop, topic):
+def test_short_transfers_are_stored_after_their_link_has_closed(connect, root, shop, topic):
     # Only together do they need long work.
     set_rules(shop, topic, 1, "a LIKE b", {})
     peer = connect(shop.token)
@@ -358,15 +426,16 @@ def test_short_transfers_are_stored_after_their_link_has_closed(connect, shop, t
         peer.transfer(link, it)
     peer.put(described(amqp1.DETACH, uint(link), TRUE))
     peer.expect(amqp1.DETACH)
-    assert len(shop.messages(f"{topic}/subscriptions/s")) == 24
+    assert len(keys_in(root, topic)) == 24
 
 
-def test_slow_rules_count_as_requests(cluster, connect, shop, topic):
-    set_rules(shop, topic, 1, "a LIKE b", {})
-    peer = connect(shop.token)
-    link = peer.attach(topic)
+def test_slow_rules_count_as_requests_of_their_author(cluster, connect, root, shop, topic):
+    set_rules(shop, topic, 5, "a LIKE b", {})
+    peer = connect(root.token)
     run(cluster, f"quota set --for {shop.name} --requests 1")
-    assert ACCEPTED in peer.send(link, SLOW)
+    assert ACCEPTED in peer.send(peer.attach(topic), SLOW)
+    # The queue applies its rules when it is read.
+    root.messages(f"{topic}/subscriptions/s")
     with pytest.raises(HttpResponseError, match="quota"):
         shop.admin.get_namespace_properties()
 
@@ -378,6 +447,7 @@ def test_links_share_the_parsed_rules(cap, connect, shop, topic):
     with cap():
         for _ in range(60):
             assert ACCEPTED in peer.send(peer.attach(topic), message(a=text("a")))
+        shop.messages(f"{topic}/subscriptions/s")
 
 
 def test_batch_of_many_values_is_capped(cap, connect, root, topic):

@@ -24,8 +24,8 @@ SUBSCRIPTIONS = [f"{PROJECT}/subscriptions/ps-exact", f"{PROJECT}/subscriptions/
 JOURNALED_PARTITIONS = 6
 
 
-def bus_address(nodes: Nodes) -> str:
-    return f"Endpoint=sb://{nodes.address('amqp')};SharedAccessKeyName=dev;SharedAccessKey=dev;UseDevelopmentEmulator=true"
+def bus_address(nodes: Nodes, node: int = 1) -> str:
+    return f"Endpoint=sb://{nodes.address('amqp', node)};SharedAccessKeyName=dev;SharedAccessKey=dev;UseDevelopmentEmulator=true"
 
 
 def pubsub_schemas(nodes: Nodes) -> Any:

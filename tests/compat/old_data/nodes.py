@@ -56,7 +56,7 @@ class Nodes:
     def address(self, listener: str, node: int = 1) -> str:
         return f"{self.host}:{self.first_port + len(LISTENERS) * (node - 1) + LISTENERS.index(listener)}"
 
-    def start(self, nodes: Iterable[int] = (1, 2, 3), options: str = "") -> None:
+    def start(self, nodes: Iterable[int] = (1, 2, 3), options: str = "", security: str = "permissive") -> None:
         """Starts nodes, and waits until they are ready. The first ones are the seeds."""
         seeds = ",".join(self.address("grpc", node) for node in self.processes or nodes)
         for node in nodes:
@@ -64,7 +64,7 @@ class Nodes:
             # The reserve determines the size of the spare file.
             line += f" --exit-with-stdin --disk-reserve-bytes {1 << 20} {options}"
             if self.full:
-                line += f" --tls-dir certs/node-{node} --security permissive --group-initial-delay-ms 0"
+                line += f" --tls-dir certs/node-{node} --security {security} --group-initial-delay-ms 0"
                 line += " --group-retention-days 0 --balance-bytes-per-second 0"
                 line += "".join(f" --{it}-listen {self.address(it, node)}" for it in LISTENERS[4:])
             with open(self.home / f"{node}.log", "a") as log:
@@ -72,14 +72,13 @@ class Nodes:
                     [self.program, *line.split()], cwd=self.home, env={}, stdin=subprocess.PIPE, stdout=log, stderr=log
                 )
         for node in nodes:
-            wait_for(lambda: self._is_ready(node), self.home / f"{node}.log")
+            wait_for(lambda: self._is_ready(node, security == "enforce"), self.home / f"{node}.log")
 
-    def _is_ready(self, node: int) -> bool:
+    def _is_ready(self, node: int, needs_tls: bool) -> bool:
         assert self.processes[node].poll() is None, (self.home / f"{node}.log").read_text()
-        page = f"http://{self.address('http', node)}/health/ready"
-        return (
-            subprocess.run(["curl", "--fail", "--silent", "--noproxy", "*", page], capture_output=True).returncode == 0
-        )
+        page = f"{'https' if needs_tls else 'http'}://{self.address('http', node)}/health/ready"
+        trust = ["--cacert", str(self.home / "certs/ca.pem")] if needs_tls else []
+        return subprocess.run(["curl", "--fail", "--silent", "--noproxy", "*", *trust, page], capture_output=True).returncode == 0
 
     def stop(self, nodes: Iterable[int] = (1, 2, 3), by: signal.Signals = signal.SIGINT) -> None:
         stopping = [self.processes.pop(node) for node in nodes]
