@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use duramen_node::NodeOptions;
+
 use crate::access::gate::Gate;
 use crate::admin::Admin;
 use crate::backup::Backup;
@@ -10,14 +12,29 @@ use crate::exchanges::Exchanges;
 use crate::groups::Groups;
 use crate::housekeeping::Housekeeping;
 use crate::log::Log;
-use crate::options::StartOptions;
-use crate::queues::Queues;
+use crate::options::{GroupOptions, TierOptions};
+use crate::queues::{NewRuleLanguage, Queues};
 use crate::retention::Retention;
 use crate::schemas::Schemas;
 use crate::tier::Tier;
 use crate::topics::Topics;
 use crate::transactions::Transactions;
 use crate::users::Users;
+
+/// The options of a broker.
+#[derive(Clone, Debug)]
+pub struct StartOptions {
+    /// The options of the node itself.
+    pub node: NodeOptions,
+    /// The options of consumer groups.
+    pub groups: GroupOptions,
+    /// Bytes per second that compaction reads; 0 pauses it on this node.
+    pub compaction_bytes_per_second: u64,
+    /// The store for the old records of tiered topics, if the node has one.
+    pub tier: Option<TierOptions>,
+    /// Without this, no queue has rules.
+    pub rules: Option<NewRuleLanguage>,
+}
 
 /// The services of the broker's features.
 #[derive(Debug)]

@@ -66,6 +66,7 @@ pub use duramen_topology::names::EXCHANGE_PREFIX;
 pub use error::BrokerError;
 pub use exchanges::Exchanges;
 pub use faults::{Call, CallFaults, Cut, FetchFault, ProduceFault};
+pub use features::StartOptions;
 pub use forward::values::{
     Consumers, Fetched, ListedTransaction, Membership, Position, Produced, Stability,
 };
@@ -85,7 +86,7 @@ pub use log::produce::{ProducePayload, ProduceRequest, Queued};
 pub use log::publish::{OnBlocked, Published};
 pub use log::record::PlainRecords;
 pub use log::traffic::Traffic;
-pub use options::{GroupOptions, StartOptions, TierOptions};
+pub use options::{GroupOptions, TierOptions};
 pub use queues::own_topic::OwnedQueue;
 pub use queues::{
     DeadLetterReport, Explained, HeldSession, JobRequest, MessageId, NewRuleLanguage, OutputTopic,

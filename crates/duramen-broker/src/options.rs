@@ -1,26 +1,10 @@
-//! The options with which a broker is started.
+//! The options of tiered storage and of consumer groups.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_env::store::Store;
 use duramen_group::Assignor;
-use duramen_node::NodeOptions;
-
-/// The options of a broker.
-#[derive(Clone, Debug)]
-pub struct StartOptions {
-    /// The options of the node itself.
-    pub node: NodeOptions,
-    /// The options of consumer groups.
-    pub groups: GroupOptions,
-    /// Bytes per second that compaction reads; 0 pauses it on this node.
-    pub compaction_bytes_per_second: u64,
-    /// The store for the old records of tiered topics, if the node has one.
-    pub tier: Option<TierOptions>,
-    /// Without this, no queue has rules.
-    pub rules: Option<crate::NewRuleLanguage>,
-}
 
 /// The options of tiered storage. All nodes of a cluster must use the same store.
 #[derive(Clone, Debug)]

@@ -81,11 +81,12 @@ impl Queues {
     ) -> Result<Vec<(MessageId, u64)>, BrokerError> {
         let open = &self.open_queue(session, Operation::Alter, name).await?;
         authorize_definition(open.local, session, &open.queue)?;
-        if to != Start::Latest {
+        let sources = open.sources();
+        if sources.iter().any(|source| to(source).is_some_and(|it| it != Start::Latest)) {
             super::owners::authorize_forwarding(open.local, session, &open.queue)?;
         }
         let request = request_id.map(|id| self.or_random(id));
-        let starts = open.sources().into_iter().filter_map(|source| Some((to(&source)?, source)));
+        let starts = sources.into_iter().filter_map(|source| Some((to(&source)?, source)));
         let resets = in_parallel(starts.map(|(to, source)| async move {
             match open.call_examined(&source, Call::Reset { to, request }).await? {
                 Reply::Reset { offset, removed } => Ok((source.message(offset), removed)),
