@@ -10,7 +10,6 @@ use duramen_queue::QueueError;
 use duramen_types::ErrorKind;
 use http::{Response, StatusCode};
 
-use crate::format::{Xml, set_header};
 use crate::limits;
 
 /// The kind of an error. The names of the variants are those that Azure sends.
@@ -51,7 +50,7 @@ impl Code {
         Failure { code: self, message }
     }
 
-    const fn status(self) -> StatusCode {
+    pub(crate) const fn status(self) -> StatusCode {
         match self {
             Self::AuthenticationFailed
             | Self::AuthorizationPermissionMismatch
@@ -73,23 +72,10 @@ impl Code {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Failure {
     pub(crate) code: Code,
-    message: String,
+    pub(crate) message: String,
 }
 
 pub(crate) type Reply = Result<Response<Bytes>, Failure>;
-
-impl Failure {
-    pub(crate) fn response(&self) -> Response<Bytes> {
-        let (mut xml, code) = (Xml::new(), format!("{:?}", self.code));
-        xml.element("Error", |xml| {
-            xml.text("Code", &code);
-            xml.text("Message", &self.message);
-        });
-        let mut response = xml.response(self.code.status());
-        set_header(&mut response, "x-ms-error-code", &code);
-        response
-    }
-}
 
 impl From<BrokerError> for Failure {
     fn from(error: BrokerError) -> Self {

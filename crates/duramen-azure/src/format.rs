@@ -63,6 +63,19 @@ impl Xml {
     }
 }
 
+impl Failure {
+    pub(crate) fn response(&self) -> Response<Bytes> {
+        let (mut xml, code) = (Xml::new(), format!("{:?}", self.code));
+        xml.element("Error", |xml| {
+            xml.text("Code", &code);
+            xml.text("Message", &self.message);
+        });
+        let mut response = xml.response(self.code.status());
+        set_header(&mut response, "x-ms-error-code", &code);
+        response
+    }
+}
+
 pub(crate) fn empty(status: StatusCode) -> Response<Bytes> {
     let mut response = Response::new(Bytes::new());
     *response.status_mut() = status;
