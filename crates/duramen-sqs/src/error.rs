@@ -2,16 +2,14 @@
 
 use std::fmt::Display;
 
-use bytes::Bytes;
 use duramen_broker::BrokerError;
 use duramen_metadata::Refusal;
 use duramen_net::http1::RequestError;
 use duramen_queue::QueueError;
 use duramen_types::ErrorKind;
-use http::{HeaderValue, Response, StatusCode};
-use serde_json::{Value, json};
+use http::StatusCode;
 
-use crate::{format, limits};
+use crate::limits;
 
 /// The kind of an error. The names of the variants are those that SQS sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +47,7 @@ impl Code {
         Failure { code: self, message }
     }
 
-    const fn status(self) -> StatusCode {
+    pub(crate) const fn status(self) -> StatusCode {
         match self {
             Self::AccessDenied
             | Self::InvalidSecurity
@@ -63,7 +61,7 @@ impl Code {
     }
 
     /// Returns the name in the older Query protocol, which the SDKs still report as the code.
-    fn query_name(self) -> String {
+    pub(crate) fn query_name(self) -> String {
         match self {
             Self::QueueDoesNotExist => "AWS.SimpleQueueService.NonExistentQueue".to_owned(),
             Self::QueueNameExists => "QueueAlreadyExists".to_owned(),
@@ -89,24 +87,6 @@ pub(crate) struct Failure {
 
 pub(crate) fn invalid(reason: impl Display) -> Failure {
     Code::InvalidParameterValue.because(reason)
-}
-
-impl Failure {
-    pub(crate) fn response(&self) -> Response<Bytes> {
-        let kind = format!("com.amazonaws.sqs#{:?}", self.code);
-        let mut response = format::response(&json!({ "__type": kind, "message": self.message }));
-        *response.status_mut() = self.code.status();
-        let side = if self.code.status().is_client_error() { "Sender" } else { "Receiver" };
-        if let Ok(name) = HeaderValue::try_from(format!("{};{side}", self.code.query_name())) {
-            response.headers_mut().insert("x-amzn-query-error", name);
-        }
-        response
-    }
-
-    pub(crate) fn entry(&self, id: &str) -> Value {
-        let (code, is_own) = (self.code.query_name(), self.code.status().is_client_error());
-        json!({ "Id": id, "SenderFault": is_own, "Code": code, "Message": self.message })
-    }
 }
 
 impl From<BrokerError> for Failure {

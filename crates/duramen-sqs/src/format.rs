@@ -222,6 +222,24 @@ pub(crate) fn response(body: &Value) -> Response<Bytes> {
     response
 }
 
+impl Failure {
+    pub(crate) fn response(&self) -> Response<Bytes> {
+        let kind = format!("com.amazonaws.sqs#{:?}", self.code);
+        let mut response = response(&json!({ "__type": kind, "message": self.message }));
+        *response.status_mut() = self.code.status();
+        let side = if self.code.status().is_client_error() { "Sender" } else { "Receiver" };
+        if let Ok(name) = HeaderValue::try_from(format!("{};{side}", self.code.query_name())) {
+            response.headers_mut().insert("x-amzn-query-error", name);
+        }
+        response
+    }
+
+    pub(crate) fn entry(&self, id: &str) -> Value {
+        let (code, is_own) = (self.code.query_name(), self.code.status().is_client_error());
+        json!({ "Id": id, "SenderFault": is_own, "Code": code, "Message": self.message })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

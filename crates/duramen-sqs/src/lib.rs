@@ -12,6 +12,7 @@ pub mod fuzz;
 pub mod limits;
 mod message;
 mod moves;
+mod permissions;
 mod policies;
 mod queues;
 mod receive;
