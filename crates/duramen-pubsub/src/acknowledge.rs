@@ -1,8 +1,6 @@
 //! Acknowledgements and changes of deadlines. As at Google, an outdated ack id is an error only with
 //! exactly-once delivery.
 
-use std::time::Duration;
-
 use duramen_broker::OutputTopic;
 use duramen_metadata::Queue;
 use duramen_queue::{Outcome, Settled};
@@ -14,15 +12,8 @@ use crate::call::Call;
 use crate::error::CallError;
 use crate::format::AckId;
 use crate::labels::EXACTLY_ONCE;
+use crate::window::Verdict;
 use crate::{limits, projects, time, v1};
-
-/// A subscriber's answer to a delivery.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
-    Ack,
-    Nack,
-    Extend(Duration),
-}
 
 impl Verdict {
     /// Returns the meaning of a new deadline.

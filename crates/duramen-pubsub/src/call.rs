@@ -20,7 +20,7 @@ use crate::error::CallError;
 use crate::inflate::inflate;
 use crate::labels::{self, Changes};
 use crate::names::Project;
-use crate::push::hosts::PushHosts;
+use crate::push_hosts::PushHosts;
 use crate::time;
 use crate::window::Windows;
 

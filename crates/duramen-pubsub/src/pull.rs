@@ -15,14 +15,8 @@ use crate::call::Call;
 use crate::error::CallError;
 use crate::format::AckId;
 use crate::labels::DETACHED;
+use crate::window::Room;
 use crate::{limits, message, projects, settings, v1};
-
-/// A number and a size of messages.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Room {
-    pub(crate) messages: usize,
-    pub(crate) bytes: usize,
-}
 
 pub(crate) async fn pull(
     call: &Call,

@@ -2,8 +2,6 @@
 //! the queue keeps the order of keys, and returns the messages of a node that has died.
 
 mod client;
-pub(crate) mod config;
-pub(crate) mod hosts;
 mod request;
 mod worker;
 

@@ -19,7 +19,7 @@ use tonic::service::{AxumBody, AxumRouter};
 use crate::call::{Call, Node};
 use crate::decode::Shape;
 use crate::error::CallError;
-use crate::push::hosts::PushHosts;
+use crate::push_hosts::PushHosts;
 use crate::window::Windows;
 use crate::{
     acknowledge, iam, inflate, pull, push, retired, schemas, seek, snapshots, stream,

@@ -13,7 +13,7 @@ use crate::labels::{
     self, Changes, DEAD_TOPIC_PATH, DETACHED, EXACTLY_ONCE, LABELS, RETAIN_ACKED, RETENTION,
 };
 use crate::names::{self, Project, TOPICS};
-use crate::{filter, limits, projects, push, time, v1};
+use crate::{filter, limits, projects, push_config, time, v1};
 
 /// The fields that a client can change. Exports can only be cleared.
 pub(crate) const MUTABLE: [&str; 11] = [
@@ -98,7 +98,7 @@ pub(crate) fn changes(
         );
     }
     if fields.contains(&"push_config") {
-        changes.extend(push::config::changes(wanted.push_config.clone().unwrap_or_default())?);
+        changes.extend(push_config::changes(wanted.push_config.clone().unwrap_or_default())?);
     }
     changes.extend(after_failures(wanted, current, fields, level)?);
     Ok(changes)
@@ -214,7 +214,7 @@ pub(crate) fn describe(
         enable_exactly_once_delivery: label::is_set(settings, EXACTLY_ONCE),
         topic_message_retention_duration: of_topic.and_then(time::duration_to_wire),
         topic: topic.unwrap_or_else(|| names::DELETED_TOPIC.to_owned()),
-        push_config: Some(push::config::of(settings).unwrap_or_default()),
+        push_config: Some(push_config::of(settings).unwrap_or_default()),
         ack_deadline_seconds: policy.lease.as_secs().try_into().unwrap_or(i32::MAX),
         retain_acked_messages: label::is_set(settings, RETAIN_ACKED),
         message_retention_duration: time::duration_to_wire(retention.unwrap_or(limits::WEEK)),

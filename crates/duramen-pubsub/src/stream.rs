@@ -20,16 +20,14 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::acknowledge::{self, Verdict};
 use crate::call::Call;
 use crate::decode::Shape;
 use crate::error::CallError;
 use crate::format::AckId;
 use crate::labels::EXACTLY_ONCE;
-use crate::pull::{self, Room};
 use crate::v1::streaming_pull_response::SubscriptionProperties;
-use crate::window::{Outstanding, Window};
-use crate::{limits, settings, time, v1};
+use crate::window::{Outstanding, Room, Verdict, Window};
+use crate::{acknowledge, limits, pull, settings, time, v1};
 
 type Response = Charged<v1::StreamingPullResponse>;
 

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use duramen_broker::Receipt;
 use duramen_env::panics::lock;
@@ -12,10 +13,23 @@ use duramen_types::{Offset, TopicPartition};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::acknowledge::Verdict;
 use crate::format::AckId;
 use crate::limits;
-use crate::pull::Room;
+
+/// A number and a size of messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Room {
+    pub(crate) messages: usize,
+    pub(crate) bytes: usize,
+}
+
+/// A subscriber's answer to a delivery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Ack,
+    Nack,
+    Extend(Duration),
+}
 
 /// The windows of all streams of a node.
 #[derive(Debug, Default)]

@@ -12,8 +12,8 @@ use http::{Request, StatusCode};
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout};
 
-use super::hosts::Endpoint;
 use crate::limits;
+use crate::push_hosts::Endpoint;
 
 pub(super) type Failure = Box<dyn std::error::Error + Send + Sync>;
 

@@ -17,11 +17,11 @@ use tokio::time::{sleep, timeout};
 use tonic::Code;
 
 use super::client::Failure;
-use super::hosts::Endpoint;
-use super::{Shared, config, is_pushed, request};
+use super::{Shared, is_pushed, request};
 use crate::error::CallError;
 use crate::names::Project;
-use crate::{limits, message, projects, pull, settings};
+use crate::push_hosts::Endpoint;
+use crate::{limits, message, projects, pull, push_config, settings};
 
 struct Worker {
     shared: Arc<Shared>,
@@ -231,7 +231,7 @@ impl Worker {
             self.shared.node.broker.housekeeping().with_metadata(message::position_ids_until)?;
         let message = message::from_record(delivery.record.clone(), &received.source, until);
         let attempt = settings::has_dead_letter_topic(&queue.settings).then_some(delivery.attempt);
-        let wrapper = config::of(&queue.settings).and_then(|it| it.wrapper);
+        let wrapper = push_config::of(&queue.settings).and_then(|it| it.wrapper);
         let request = request::build(
             &endpoint.url,
             wrapper,

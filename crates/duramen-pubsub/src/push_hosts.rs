@@ -14,10 +14,10 @@ pub struct PushHosts(Vec<(String, Option<u16>)>);
 /// An endpoint whose host is listed.
 #[derive(Debug)]
 pub(crate) struct Endpoint {
-    pub(super) url: Uri,
+    pub(crate) url: Uri,
     /// `HOST:PORT`.
-    pub(super) address: String,
-    pub(super) has_tls: bool,
+    pub(crate) address: String,
+    pub(crate) has_tls: bool,
 }
 
 /// Returns `None` if there is anything but a host and a valid port.
