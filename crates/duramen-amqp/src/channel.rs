@@ -2,27 +2,32 @@
 //!
 //! Publishes and acknowledgements that are already waiting form a batch, and share their commits.
 
+mod consumer;
+mod feed;
+mod publish;
+mod transaction;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use amq_protocol::protocol::basic::AMQPMethod as Basic;
-use amq_protocol::protocol::channel::AMQPMethod as Control;
-use amq_protocol::protocol::exchange::AMQPMethod as Exchange;
-use amq_protocol::protocol::queue::AMQPMethod as Queue;
-use amq_protocol::protocol::{AMQPClass, basic, channel, confirm, exchange, queue};
+use amq_protocol::protocol::basic::{self, AMQPMethod as Basic};
+use amq_protocol::protocol::channel::{self, AMQPMethod as Control};
+use amq_protocol::protocol::exchange::{self, AMQPMethod as Exchange};
+use amq_protocol::protocol::queue::{self, AMQPMethod as Queue};
+use amq_protocol::protocol::{AMQPClass, confirm};
 use amq_protocol::types::ShortString;
 use duramen_topology::{Change, Destination};
 use tokio::sync::mpsc;
 
-use crate::client::Client;
-use crate::consumer::{Consumer, Ended};
-use crate::deliveries::Deliveries;
+use self::consumer::Consumer;
+use self::transaction::Transaction;
+use crate::deliveries::{Deliveries, Ended};
 use crate::error::{Code, Failure};
 use crate::format::{self, MethodId, decode_method, has_prefetch_size, method_id, short};
 use crate::limits;
+use crate::node::client::Client;
 use crate::reader::Command;
 use crate::settle::{Answer, Verdict};
-use crate::transaction::Transaction;
 
 /// An error, and the method that caused it.
 type Failed = (Failure, MethodId);

@@ -15,13 +15,12 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use crate::channel::Channel;
-use crate::client::{Client, Phase};
 use crate::error::{Code, Failure};
 use crate::format::{self, decode_method, lost, method_id, short};
-use crate::handshake::{self, Agreement};
-use crate::limits;
 use crate::node::Node;
+use crate::node::client::{Agreement, Client, Phase};
 use crate::reader::{Command, Reader};
+use crate::{handshake, limits};
 
 /// Admits a connection, and serves it unless it speaks the guest's protocol.
 pub(crate) async fn accept(

@@ -2,20 +2,29 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use amq_protocol::protocol::basic::{AMQPMethod as Basic, Qos};
-use duramen_broker::Receipt;
+use duramen_broker::{Receipt, ReceiveRequest, Session, Source};
+use duramen_queue::Take;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::client::Client;
 use crate::error::{Code, Failure};
 use crate::format::Content;
 use crate::labels::Declared;
 use crate::limits;
+use crate::node::client::Client;
 
 /// Identifies a consumer within its channel. Clients can reuse their tags.
 pub(crate) type ConsumerId = u64;
+
+/// A consumer that has ended by itself. Without an error, its queue was deleted.
+#[derive(Debug)]
+pub(crate) struct Ended {
+    pub(crate) id: ConsumerId,
+    pub(crate) result: Result<(), Failure>,
+}
 
 /// A message that this node has leased.
 #[derive(Clone, Debug)]
@@ -182,6 +191,24 @@ impl Deliveries {
             false
         });
     }
+}
+
+/// Returns a request that does not wait, for one partition if `only` names it. Each `worker` may
+/// hold one suspect message.
+pub(crate) fn ready_messages(
+    session: &Session,
+    worker: u64,
+    count: usize,
+    only: Option<&Source>,
+) -> ReceiveRequest {
+    let take = Take {
+        worker: format!("amqp {} {worker:016x}", session.address()),
+        messages_max: count,
+        bytes_max: limits::OUTPUT_BYTES,
+        wait: Duration::ZERO,
+        lease: Some(limits::LEASE),
+    };
+    ReceiveRequest { partitions: only.map(|source| [source.id].into()), ..take.into() }
 }
 
 #[cfg(test)]

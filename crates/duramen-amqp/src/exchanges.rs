@@ -10,9 +10,9 @@ use duramen_topology::names::{self, exchange_queue};
 use duramen_topology::{Binding, Change, Declaration, Destination, Exchange};
 
 use crate::arguments::{self, DELAYING};
-use crate::client::Client;
 use crate::error::{Code, Failure, ignore_missing};
 use crate::headers::encode_arguments;
+use crate::node::client::Client;
 use crate::node::{Node, with_retries};
 use crate::queues::inequivalent;
 

@@ -18,28 +18,7 @@ use crate::format::{
 };
 use crate::limits;
 use crate::node::Node;
-
-/// The result of a handshake.
-#[derive(Debug)]
-pub(crate) struct Agreement {
-    pub(crate) session: Session,
-    pub(crate) frame_bytes: u32,
-    pub(crate) heartbeat: Option<Duration>,
-    pub(crate) host: String,
-    pub(crate) peer: Peer,
-}
-
-/// What a client has said about itself.
-#[derive(Debug, Default)]
-pub(crate) struct Peer {
-    pub(crate) address: Option<SocketAddr>,
-    /// The name that it has given to its connection.
-    pub(crate) name: Option<String>,
-    /// Whether it understands `basic.cancel` from the node.
-    pub(crate) accepts_cancel: bool,
-    /// Whether it understands `connection.blocked`.
-    pub(crate) accepts_blocked: bool,
-}
+use crate::node::client::{Agreement, Peer};
 
 impl Peer {
     fn new(address: SocketAddr, said: &FieldTable) -> Self {

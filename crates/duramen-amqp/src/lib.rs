@@ -8,25 +8,20 @@
 //!   `labels` define what is stored with a queue. `readable` shows stored properties as JSON.
 //! - `serve` accepts connections. `handshake` opens one, `connection` runs it, `reader` passes its
 //!   commands to a task for each `channel`, and `outbox` collects its output.
-//! - `queues`, `exchanges`, `publish`, `consumer`, `settle` and `transaction` execute the commands,
-//!   and `management` the requests of the HTTP API.
-//! - `routing` finds the queues of a message, `meter` paces that work, and `batch` stores the copies.
+//! - `channel` publishes, consumes and runs transactions. `queues`, `exchanges` and `settle` execute
+//!   the other commands, and `management` the requests of the HTTP API.
+//! - `routing` finds the queues of a message and stores the copies, also for rejected and expired
+//!   messages. `meter` paces that work.
 //! - `usage` counts consumers, `sweeper` deletes unused queues, and `removal` confirms every deletion.
-//!   `dead_letters` reroutes messages, and `expiry` finds the expired ones.
+//! - `node` has the state of the node and of its clients, which these modules share.
 
 mod arguments;
-mod batch;
 mod channel;
-mod client;
 mod connection;
-mod consumer;
 mod creation;
-mod dead_letters;
 mod deliveries;
 mod error;
 mod exchanges;
-mod expiry;
-mod feed;
 mod format;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
@@ -41,7 +36,6 @@ mod message;
 mod meter;
 mod node;
 mod outbox;
-mod publish;
 mod queues;
 mod readable;
 mod reader;
@@ -50,7 +44,7 @@ mod routing;
 mod serve;
 mod settle;
 mod sweeper;
-mod transaction;
 mod usage;
 
-pub use serve::{AmqpOptions, serve};
+pub use node::AmqpOptions;
+pub use serve::serve;

@@ -16,11 +16,10 @@ use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::client::Client;
 use crate::error::{Code, Failure};
-use crate::handshake::{Agreement, Peer};
 use crate::limits;
 use crate::node::Node;
+use crate::node::client::{Agreement, Client, Peer};
 
 enum Reply {
     Json(Value),

@@ -1,24 +1,34 @@
 //! What all connections of a node share, and how they read and change the metadata.
 
+pub(crate) mod client;
+mod running;
+
 use std::sync::{Arc, Mutex};
 
-use bytes::Bytes;
-use duramen_broker::{
-    AmqpListener, Broker, Consumers, ManagementRequest, PlainRecord, QueueEdit, Session, Turns,
-};
+use duramen_broker::{Broker, QueueEdit, Session, Turns};
 use duramen_env::Env;
 use duramen_env::panics::lock;
 use duramen_metadata::{Settings, Topic};
-use duramen_types::{FeatureLevel, QueueId};
-use futures::future::BoxFuture;
+use duramen_types::FeatureLevel;
 use tokio::time::{Instant, sleep};
 
+use self::running::{Expirers, Usage};
 use crate::error::Failure;
-use crate::expiry::Expirers;
 use crate::labels::{Declared, topic_name};
-use crate::serve::AmqpOptions;
-use crate::usage::Usage;
-use crate::{limits, management};
+use crate::limits;
+
+/// Options of the listener.
+#[derive(Clone, Copy, Debug)]
+pub struct AmqpOptions {
+    /// The memory for the messages of exclusive queues. With 0, they are replicated like all others.
+    pub exclusive_bytes: usize,
+}
+
+impl Default for AmqpOptions {
+    fn default() -> Self {
+        Self { exclusive_bytes: limits::EXCLUSIVE_BYTES }
+    }
+}
 
 #[derive(Debug)]
 pub(crate) struct Node {
@@ -158,24 +168,6 @@ impl Node {
     /// Returns the id of a new queue or exchange.
     pub(crate) fn random_id(&self) -> u32 {
         u32::try_from(self.env.random.next_u64() >> 32).unwrap_or(0)
-    }
-}
-
-impl AmqpListener for Node {
-    fn consumers(&self, queue: QueueId) -> Consumers {
-        self.usage.local(queue)
-    }
-
-    fn arguments(&self, binding: &duramen_topology::Binding) -> String {
-        management::arguments(binding)
-    }
-
-    fn properties(&self, record: &PlainRecord) -> Option<String> {
-        crate::readable::properties(record)
-    }
-
-    fn manage(self: Arc<Self>, request: ManagementRequest) -> BoxFuture<'static, (u16, Bytes)> {
-        Box::pin(management::answer(self, request))
     }
 }
 

@@ -10,8 +10,7 @@ use duramen_queue::{End, Outcome, Start};
 use duramen_topology::names;
 
 use crate::arguments;
-use crate::client::Client;
-use crate::consumer::ready_messages;
+use crate::deliveries::ready_messages;
 use crate::error::{Code, Failure, ignore_missing};
 use crate::format::short;
 use crate::labels::{
@@ -19,6 +18,7 @@ use crate::labels::{
     DURABLE, Declared, EXCHANGE_PREFIX, EXPIRES, MAX_LENGTH, MAX_LENGTH_BYTES, MAX_PRIORITY,
     MESSAGE_TTL, OVERFLOW, SINGLE_CONSUMER, topic_name,
 };
+use crate::node::client::Client;
 use crate::node::{Node, with_retries};
 use crate::removal::Removal;
 

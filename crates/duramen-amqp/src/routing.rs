@@ -1,5 +1,9 @@
 //! Finds the queues of a message. A meter paces the work, so the metadata can change meanwhile.
 
+pub(crate) mod batch;
+mod dead_letters;
+mod expiry;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_topology::{Binding, Destination, Exchange, ExchangeType, names};

@@ -2,26 +2,15 @@
 
 use std::sync::Arc;
 
-use duramen_broker::Broker;
+use bytes::Bytes;
+use duramen_broker::{AmqpListener, Broker, Consumers, ManagementRequest, PlainRecord};
 use duramen_env::{Boxed, Env, Listener};
 use duramen_net::{Admitted, Guest, Incoming};
-use futures::future::{FutureExt as _, select};
+use duramen_types::QueueId;
+use futures::future::{BoxFuture, FutureExt as _, select};
 
-use crate::node::Node;
-use crate::{connection, limits, sweeper};
-
-/// Options of the listener.
-#[derive(Clone, Copy, Debug)]
-pub struct AmqpOptions {
-    /// The memory for the messages of exclusive queues. With 0, they are replicated like all others.
-    pub exclusive_bytes: usize,
-}
-
-impl Default for AmqpOptions {
-    fn default() -> Self {
-        Self { exclusive_bytes: limits::EXCLUSIVE_BYTES }
-    }
-}
+use crate::node::{AmqpOptions, Node};
+use crate::{connection, limits, management, sweeper};
 
 /// Serves AMQP clients on a listener. Returns when the node is stopping or `shutdown` has completed,
 /// and all connections have ended.
@@ -61,4 +50,22 @@ pub fn serve<'a>(
         incoming.close().await;
         node.expirers.stop();
     })
+}
+
+impl AmqpListener for Node {
+    fn consumers(&self, queue: QueueId) -> Consumers {
+        self.usage.local(queue)
+    }
+
+    fn arguments(&self, binding: &duramen_topology::Binding) -> String {
+        management::arguments(binding)
+    }
+
+    fn properties(&self, record: &PlainRecord) -> Option<String> {
+        crate::readable::properties(record)
+    }
+
+    fn manage(self: Arc<Self>, request: ManagementRequest) -> BoxFuture<'static, (u16, Bytes)> {
+        Box::pin(management::answer(self, request))
+    }
 }

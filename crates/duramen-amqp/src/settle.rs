@@ -10,8 +10,7 @@ use futures::StreamExt as _;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
-use crate::consumer::Ended;
-use crate::deliveries::{Deliveries, Lease};
+use crate::deliveries::{Deliveries, Ended, Lease};
 use crate::error::{Code, Failure, ignore_missing};
 use crate::labels::{DEAD_EXCHANGE, DELIVERY_LIMIT, Declared};
 use crate::limits;

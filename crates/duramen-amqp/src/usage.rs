@@ -2,64 +2,19 @@
 
 mod labelled;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::Arc;
 
 use duramen_broker::Consumers;
 use duramen_env::panics::lock;
-use duramen_types::{NodeId, QueueId};
+use duramen_types::NodeId;
 use futures::future::join_all;
 
 use self::labelled::recorded;
-use crate::client::Client;
 use crate::error::{Code, Failure};
 use crate::labels::{AUTO_DELETE, CONSUMED, Declared, EXPIRES, Holder, flags};
 use crate::limits;
 use crate::lingering::Taking;
 use crate::node::{Node, with_retries};
-
-/// The consumers and connections of this node.
-#[derive(Debug, Default)]
-pub(crate) struct Usage {
-    consumers: Mutex<BTreeMap<QueueId, Consumers>>,
-    connections: Mutex<BTreeMap<u64, Weak<Client>>>,
-    /// The nodes that have been unreachable or stalled for so long that their clients count as gone.
-    pub(crate) gone: Mutex<BTreeSet<NodeId>>,
-    /// The exclusive queues of these connections, until this node deletes them.
-    pub(crate) exclusive: Mutex<BTreeMap<QueueId, Declared>>,
-    writing: Writing,
-}
-
-#[derive(Debug)]
-struct Writing([tokio::sync::Mutex<()>; limits::USAGE_LOCKS]);
-
-impl Default for Writing {
-    fn default() -> Self {
-        Self(std::array::from_fn(|_| Default::default()))
-    }
-}
-
-impl Usage {
-    /// Keeps the exclusive queues of a connection until the result is dropped.
-    pub(crate) fn open_connection(&self, client: &Arc<Client>) -> impl Drop {
-        struct Open<'a>(&'a Usage, u64);
-        impl Drop for Open<'_> {
-            fn drop(&mut self) {
-                lock(&self.0.connections).remove(&self.1);
-            }
-        }
-        lock(&self.connections).insert(client.owner.connection, Arc::downgrade(client));
-        Open(self, client.owner.connection)
-    }
-
-    pub(crate) fn clients(&self) -> Vec<Arc<Client>> {
-        lock(&self.connections).values().filter_map(Weak::upgrade).collect()
-    }
-
-    pub(crate) fn local(&self, queue: QueueId) -> Consumers {
-        lock(&self.consumers).get(&queue).copied().unwrap_or_default()
-    }
-}
 
 /// The consumers of a queue.
 #[derive(Clone, Copy, Debug, Default)]

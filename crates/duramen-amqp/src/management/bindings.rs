@@ -6,8 +6,8 @@ use duramen_topology::{Binding, Change, Destination, names};
 
 use super::format::{self, Object, properties_key};
 use super::{Answer, Call, Reply};
-use crate::client::Client;
 use crate::error::{Code, Failure};
+use crate::node::client::Client;
 
 impl Call {
     /// Returns selected bindings whose ends the caller may describe.

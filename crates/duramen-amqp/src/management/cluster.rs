@@ -8,8 +8,8 @@ use duramen_topology::names::{self, DEFAULT_HOST};
 use serde_json::{Value, json};
 
 use super::{Answer, Call, Reply};
-use crate::client::Client;
 use crate::error::{Code, Failure};
+use crate::node::client::Client;
 use crate::node::with_retries;
 use crate::removal::Removal;
 

@@ -6,25 +6,25 @@ use std::time::Duration;
 use amq_protocol::protocol::basic::{self, AMQPMethod as Basic};
 use amq_protocol::protocol::queue;
 use amq_protocol::types::AMQPValue;
-use duramen_broker::{Operation, ReceiveRequest, Received, Session, Source};
+use duramen_broker::{Operation, ReceiveRequest, Received, Session};
 use duramen_env::TaskHandle;
 use duramen_net::{Account, Charge};
-use duramen_queue::{Outcome, Take};
+use duramen_queue::Outcome;
 use duramen_types::FeatureLevel;
 use futures::FutureExt as _;
 use futures::future::join_all;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::channel::Channel;
-use crate::client::Client;
-use crate::deliveries::{ConsumerId, Deliveries, Lease};
+use super::Channel;
+use super::feed::Feed;
+use crate::deliveries::{ConsumerId, Deliveries, Ended, Lease, ready_messages};
 use crate::error::{Code, Failure};
-use crate::feed::Feed;
 use crate::format::{Content, short};
 use crate::labels::{DELIVERY_LIMIT, Declared};
 use crate::lingering::Taking;
 use crate::message::Message;
+use crate::node::client::Client;
 use crate::node::{Node, with_retries};
 use crate::queues::DIRECT_REPLY_TO;
 use crate::{arguments, limits};
@@ -36,13 +36,6 @@ pub(crate) struct Consumer {
     queue: Declared,
     stop: watch::Sender<bool>,
     task: TaskHandle<()>,
-}
-
-/// A consumer that has ended by itself. Without an error, its queue was deleted.
-#[derive(Debug)]
-pub(crate) struct Ended {
-    pub(crate) id: ConsumerId,
-    pub(crate) result: Result<(), Failure>,
 }
 
 /// A leased message.
@@ -325,22 +318,4 @@ impl Node {
         }
         Ok(Some(Taken { messages, charge: received.charge }))
     }
-}
-
-/// Returns a request that does not wait, for one partition if `only` names it. Each `worker` may
-/// hold one suspect message.
-pub(crate) fn ready_messages(
-    session: &Session,
-    worker: u64,
-    count: usize,
-    only: Option<&Source>,
-) -> ReceiveRequest {
-    let take = Take {
-        worker: format!("amqp {} {worker:016x}", session.address()),
-        messages_max: count,
-        bytes_max: limits::OUTPUT_BYTES,
-        wait: Duration::ZERO,
-        lease: Some(limits::LEASE),
-    };
-    ReceiveRequest { partitions: only.map(|source| [source.id].into()), ..take.into() }
 }

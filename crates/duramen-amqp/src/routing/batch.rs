@@ -12,14 +12,14 @@ use duramen_queue::keys;
 use duramen_types::QueueId;
 use futures::StreamExt as _;
 
-use crate::dead_letters::{Cause, DeadLetter};
+use super::Route;
+use super::dead_letters::{Cause, DeadLetter};
 use crate::error::{Code, Failure, ignore_missing};
 use crate::format::as_integer;
 use crate::labels::{Declared, OVERFLOW, topic_name};
 use crate::limits;
 use crate::message::Message;
 use crate::node::{Node, with_retries};
-use crate::routing::Route;
 
 /// The header with the milliseconds that a message waits after a delaying exchange.
 const DELAY: &str = "x-delay";

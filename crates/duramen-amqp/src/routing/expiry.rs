@@ -5,8 +5,7 @@
 
 pub(crate) mod polled;
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_auth::{Mode, Proof};
@@ -16,29 +15,14 @@ use duramen_env::panics::lock;
 use duramen_env::planted::{Planted, is_planted};
 use duramen_net::Account;
 use duramen_queue::DeadCause;
-use duramen_types::QueueId;
 use futures::future::{BoxFuture, select_all};
 use tokio::time::sleep;
 
-use crate::dead_letters::{Cause, DeadLetter};
+use super::dead_letters::{Cause, DeadLetter};
 use crate::error::{Code, Failure};
 use crate::labels::{BURIES, DEAD_EXCHANGE, Declared};
 use crate::limits;
 use crate::node::{Node, with_retries};
-
-/// The tasks that dead-letter the expired messages of queues, even if they have no consumer.
-#[derive(Debug, Default)]
-pub(crate) struct Expirers(Mutex<BTreeMap<QueueId, TaskHandle<()>>>);
-
-impl Expirers {
-    pub(crate) fn forget_finished(&self) {
-        lock(&self.0).retain(|_, task| !task.is_finished());
-    }
-
-    pub(crate) fn stop(&self) {
-        lock(&self.0).clear();
-    }
-}
 
 impl Node {
     /// Starts to dead-letter the expired messages of a queue that a client uses.

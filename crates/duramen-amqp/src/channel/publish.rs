@@ -11,8 +11,7 @@ use duramen_broker::{Operation, Resource, Session};
 use duramen_env::planted::{Planted, is_planted};
 use duramen_topology::names::exchange_queue;
 
-use crate::batch::Batch;
-use crate::channel::Channel;
+use super::Channel;
 use crate::error::{Code, Failure};
 use crate::format::{Content, decode_properties, short, split_header};
 use crate::labels::topic_name;
@@ -21,6 +20,7 @@ use crate::message::Message;
 use crate::meter::Meter;
 use crate::queues::DIRECT_REPLY_TO;
 use crate::reader::Command;
+use crate::routing::batch::Batch;
 
 /// The reply code of a mandatory message without a queue.
 const NO_ROUTE: u16 = 312;

@@ -11,8 +11,7 @@ use duramen_queue::{Outcome, Status};
 use duramen_types::{Offset, Timestamp};
 use tokio::time::{sleep, timeout};
 
-use crate::consumer::ready_messages;
-use crate::deliveries::Lease;
+use crate::deliveries::{Lease, ready_messages};
 use crate::error::Failure;
 use crate::labels::Declared;
 use crate::limits;

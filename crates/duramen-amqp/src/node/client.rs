@@ -1,24 +1,47 @@
 //! What the channels of one connection share.
 
 use std::borrow::Cow;
+use std::net::SocketAddr;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use amq_protocol::protocol::AMQPClass;
 use amq_protocol::protocol::connection::{AMQPMethod as Method, Blocked, Unblocked};
-use duramen_broker::{Operation, Resource, SelfMetered};
+use duramen_broker::{Operation, Resource, SelfMetered, Session};
 use duramen_env::panics::lock;
 use duramen_net::Account;
 use duramen_topology::names;
 use tokio::sync::{Semaphore, watch};
 
+use super::Node;
 use crate::error::Failure;
 use crate::format::short;
-use crate::handshake::{Agreement, Peer};
 use crate::labels::Holder;
 use crate::limits;
-use crate::node::Node;
 use crate::outbox::Outbox;
+
+/// The result of a handshake.
+#[derive(Debug)]
+pub(crate) struct Agreement {
+    pub(crate) session: Session,
+    pub(crate) frame_bytes: u32,
+    pub(crate) heartbeat: Option<Duration>,
+    pub(crate) host: String,
+    pub(crate) peer: Peer,
+}
+
+/// What a client has said about itself.
+#[derive(Debug, Default)]
+pub(crate) struct Peer {
+    pub(crate) address: Option<SocketAddr>,
+    /// The name that it has given to its connection.
+    pub(crate) name: Option<String>,
+    /// Whether it understands `basic.cancel` from the node.
+    pub(crate) accepts_cancel: bool,
+    /// Whether it understands `connection.blocked`.
+    pub(crate) accepts_blocked: bool,
+}
 
 /// The state of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,7 +6,7 @@
 use amq_protocol::protocol::basic::Publish;
 use amq_protocol::protocol::tx::{self, AMQPMethod as Tx};
 
-use crate::channel::{Channel, invalid_method};
+use super::{Channel, invalid_method};
 use crate::error::{Code, Failure};
 use crate::reader::Command;
 use crate::settle::{Answer, Answered};

@@ -19,10 +19,10 @@ use duramen_queue::{Delivery, Outcome};
 use duramen_topology::names;
 use duramen_types::Timestamp;
 
-use crate::batch::Batch;
+use super::batch::Batch;
+use super::expiry::polled::expiry;
 use crate::deliveries::Lease;
 use crate::error::{Code, Failure};
-use crate::expiry::polled::expiry;
 use crate::format::{as_integer, as_text, nested_memory, short, table, text_value};
 use crate::labels::{DEAD_EXCHANGE, DEAD_ROUTING_KEY, DELIVERY_LIMIT, Declared};
 use crate::message::{Message, encoded_properties};

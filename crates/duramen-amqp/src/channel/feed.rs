@@ -14,15 +14,15 @@ use futures::FutureExt as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::consumer::Keeper;
 use crate::arguments::ConsumerArguments;
-use crate::client::Client;
-use crate::consumer::{Keeper, ready_messages};
-use crate::deliveries::{ConsumerId, Deliveries};
+use crate::deliveries::{ConsumerId, Deliveries, ready_messages};
 use crate::error::{Code, Failure};
 use crate::format::short;
 use crate::labels::Declared;
 use crate::limits;
 use crate::message::Message;
+use crate::node::client::Client;
 
 /// The task of a consumer.
 pub(crate) struct Feed {
