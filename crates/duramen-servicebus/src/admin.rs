@@ -5,24 +5,20 @@ mod change;
 mod delete;
 mod describe;
 mod find;
-mod properties;
 mod rule;
-mod settings;
 mod target;
-mod xml;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use duramen_broker::{Queues, Session};
-use duramen_metadata::Settings;
 use duramen_net::http1::{Handler, Request, RequestError};
 use http::{Response, StatusCode};
 use percent_encoding::percent_decode_str;
 
-pub(crate) use self::settings::has_keyed_ids;
 use self::target::Target;
 use crate::error::{Condition, Failure, persist};
+use crate::format::xml;
 use crate::limits::XML_BYTES_MAX;
 use crate::login::Grant;
 use crate::node::Node;
@@ -127,15 +123,11 @@ impl Call<'_> {
     }
 }
 
-/// Returns the settings that a new subscription inherits from its topic.
-pub(crate) fn inherited_settings(topic: &Settings) -> Result<Settings, Failure> {
-    let (key, window) = properties::Properties::of(properties::Kind::Topic, topic)?.window();
-    Ok(window.map(|it| (key.to_owned(), it)).into_iter().collect())
-}
-
 /// Reads a body both as a queue and as a rule.
 #[cfg(feature = "fuzz")]
 pub(crate) fn decode(body: &[u8]) -> Result<(), Failure> {
+    use crate::entity::properties;
+
     let description = xml::description(body)?;
     properties::Properties::read(properties::Kind::Queue, &description)?;
     crate::rules::store::checked_label(&[].into(), "r", &rule::read(&description)?).map(drop)

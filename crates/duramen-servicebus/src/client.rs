@@ -1,23 +1,27 @@
 //! What the links of one connection share.
 
+pub(crate) mod channel;
+pub(crate) mod link;
+pub(crate) mod transactions;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
-use duramen_broker::{Receipt, Session};
+use duramen_broker::{OutputTopic, Receipt, Session};
 use duramen_env::panics::lock;
 use duramen_net::{Account, Charge, Remote};
-use duramen_queue::{DeliveryId, SessionLock};
+use duramen_queue::{DeliveryId, Outcome, SessionLock};
 use duramen_types::Timestamp;
 use tokio::time::{Instant, sleep};
 
+use self::link::Link;
+use self::transactions::Transactions;
 use crate::error::Failure;
 use crate::limits;
-use crate::link::Link;
 use crate::login::Logins;
 use crate::node::Node;
 use crate::outbox::Outbox;
-use crate::transaction::Transactions;
 
 pub(crate) struct Client {
     pub(crate) node: Arc<Node>,
@@ -54,6 +58,8 @@ pub(crate) struct Client {
     pub(crate) next_state: AtomicU64,
     pub(crate) transactions: Mutex<Transactions>,
 }
+
+pub(crate) type Verdict = Outcome<OutputTopic>;
 
 /// A session that a receiver has locked.
 pub(crate) struct Held {

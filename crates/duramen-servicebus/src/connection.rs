@@ -19,15 +19,15 @@ use tokio::task::coop::consume_budget;
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 
-use crate::channel::Channel;
 use crate::client::Client;
+use crate::client::channel::Channel;
 use crate::error::{Condition, Failure};
 use crate::format::{self, Budget, Frames, Layer};
 use crate::link::Inlet;
 use crate::login::Grant;
 use crate::node::Node;
 use crate::settle::{self, lock_lost};
-use crate::{handshake, limits, work};
+use crate::{handshake, limits, memory};
 
 /// Serves a connection until the client closes it, an error occurs, or the node stops.
 pub(crate) async fn serve(
@@ -156,7 +156,7 @@ impl Reader<'_> {
             }
             drop(charge);
             if is_large {
-                self.pay(work::of_memory(bytes)).await;
+                self.pay(memory::work_of(bytes)).await;
             }
             consume_budget().await;
         }

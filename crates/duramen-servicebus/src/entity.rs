@@ -4,6 +4,8 @@
 //! lower case. A subscription reads the topic of its parent, and the others read their own.
 
 pub(crate) mod create;
+pub(crate) mod properties;
+pub(crate) mod settings;
 
 use std::sync::Arc;
 
@@ -35,6 +37,14 @@ pub(crate) fn path_of(address: &str) -> String {
     };
     let path = rest.split('?').next().and_then(|it| it.split_once('/')).unwrap_or_default().1;
     percent_decode_str(path).decode_utf8_lossy().trim_matches('/').to_owned()
+}
+
+const MANAGEMENT: &str = "/$management";
+
+/// Returns a path without `/$management`.
+pub(crate) fn entity_of(path: &str) -> &str {
+    let parts = path.split_at_checked(path.len().saturating_sub(MANAGEMENT.len()));
+    parts.filter(|(_, end)| end.eq_ignore_ascii_case(MANAGEMENT)).map_or(path, |(entity, _)| entity)
 }
 
 /// Fails if the status forbids `Send` or `Receive`.

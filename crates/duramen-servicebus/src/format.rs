@@ -7,6 +7,7 @@
 
 mod check;
 pub(crate) mod ids;
+pub(crate) mod xml;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use fe2o3_amqp_types::performatives::Performative;

@@ -2,9 +2,17 @@
 //!
 //! A connection has one task that reads frames, one that writes them, and one for each link. This
 //! crate calls AMQP's sessions *channels*, because a session is something else in Service Bus.
+//!
+//! Each layer imports only from itself and from those below it:
+//!
+//! - `serve` passes a connection to `connection`, or to `admin` if it speaks HTTP.
+//! - `link`, `management`, `transaction`, `settle` and `routing` execute what clients ask for.
+//! - `client` has the state of a connection, with its channels, links and open transactions.
+//! - `entity` maps entities to queues and topics, and `language` gives the broker their rules.
+//! - `node` has what all connections share.
+//! - `rules`, `message` and `format` know no connection.
 
 mod admin;
-mod channel;
 mod client;
 mod connection;
 mod entity;
@@ -13,6 +21,7 @@ mod format;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
 mod handshake;
+mod language;
 mod limits;
 mod link;
 mod login;
@@ -23,9 +32,11 @@ mod node;
 mod outbox;
 mod routing;
 mod rules;
+mod serve;
 mod settle;
+mod shown;
 mod transaction;
 mod work;
 
-pub use node::guest;
-pub use rules::language::rule_language;
+pub use language::rule_language;
+pub use serve::guest;

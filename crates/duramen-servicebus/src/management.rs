@@ -13,14 +13,13 @@ use serde_amqp::Value;
 
 pub(crate) use self::request::Request;
 use crate::client::Client;
-use crate::entity::{Entity, Use, path_of};
+use crate::client::link::Link;
+use crate::client::transactions::unsupported;
+use crate::entity::{Entity, Use, entity_of, path_of};
 use crate::error::{Condition, Failure};
 use crate::format::{as_integer, as_text, field};
-use crate::link::Link;
 use crate::message::{Body, Message};
-use crate::{limits, rules, transaction};
-
-const MANAGEMENT: &str = "/$management";
+use crate::{limits, rules};
 
 /// What a link reaches if it reaches no entity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,12 +46,6 @@ impl Service {
             Self::Tokens | Self::Transactions => Ok(()),
         }
     }
-}
-
-/// Returns a path without `/$management`.
-pub(crate) fn entity_of(path: &str) -> &str {
-    let parts = path.split_at_checked(path.len().saturating_sub(MANAGEMENT.len()));
-    parts.filter(|(_, end)| end.eq_ignore_ascii_case(MANAGEMENT)).map_or(path, |(entity, _)| entity)
 }
 
 /// The body of a reply; `None` for "no content".
@@ -131,7 +124,7 @@ async fn manage(link: &Link, request: &Request, transaction: Option<&[u8]>) -> A
             }
             DONE
         }
-        _ if transaction.is_some() => Err(transaction::unsupported()),
+        _ if transaction.is_some() => Err(unsupported()),
         "renew-lock" => call.renew_locks().await,
         "renew-session-lock" => call.renew_session().await,
         "get-session-state" => call.session_state().await,
@@ -144,7 +137,7 @@ async fn manage(link: &Link, request: &Request, transaction: Option<&[u8]>) -> A
         "cancel-scheduled-message" => call.unschedule().await,
         operation @ ("add-rule" | "remove-rule" | "enumerate-rules") => {
             let entity = call.entity().await?;
-            Box::pin(rules::manage(&client.node, &call.user, entity.name(), operation, body))
+            Box::pin(rules::manage(&client.node.broker, &call.user, entity.name(), operation, body))
                 .await
                 .map(Some)
         }

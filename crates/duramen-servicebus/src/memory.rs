@@ -9,6 +9,11 @@ use duramen_net::Charge;
 
 use crate::error::Failure;
 
+/// Returns the work of decoding or copying something that takes this much memory.
+pub(crate) const fn work_of(bytes: usize) -> usize {
+    bytes / 4
+}
+
 /// A part of the common charge, until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Share {

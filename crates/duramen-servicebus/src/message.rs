@@ -2,7 +2,6 @@
 
 pub(crate) mod recipients;
 mod record;
-mod shown;
 
 use bytes::{BufMut as _, Bytes};
 use fe2o3_amqp_types::messaging::{Header, Properties};
@@ -10,7 +9,6 @@ use serde_amqp::Value;
 use serde_amqp::primitives::OrderedMap;
 
 pub(crate) use self::record::property_changes;
-pub(crate) use self::shown::{DEAD_DESCRIPTION, DEAD_REASON, Shown, after};
 use crate::error::{Condition, Failure};
 use crate::format::{self, BATCH_FORMAT, Budget, as_text, decode};
 use crate::limits::{BATCH_MESSAGES_MAX, PROPERTIES_BYTES_MAX};

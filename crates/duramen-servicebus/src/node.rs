@@ -4,30 +4,13 @@ use std::sync::{Arc, Mutex};
 
 use duramen_auth::Mode;
 use duramen_broker::{Broker, BrokerError, Turns};
-use duramen_env::{Boxed, Env};
-use duramen_net::{Account, Charge, Guest, Opened, http1};
+use duramen_env::Env;
+use duramen_net::{Account, Charge};
 use duramen_types::FeatureLevel;
-use tokio::sync::watch;
 
 use crate::error::{Failure, persist};
-use crate::format::{AMQP_HEADER, SASL_HEADER};
 use crate::memory::Share;
-use crate::{connection, rules};
-
-/// Returns the protocol for the AMQP port. With `creates_entities`, a node without security creates
-/// an entity at its first use.
-#[must_use]
-pub fn guest(env: &Env, broker: &Arc<Broker>, creates_entities: bool) -> Arc<dyn Guest> {
-    let creates_entities = creates_entities && broker.gate().security_mode() == Mode::Off;
-    Arc::new(Node {
-        env: env.clone(),
-        broker: Arc::clone(broker),
-        creates_entities,
-        rules: rules::Cache::default(),
-        turns: Turns::default(),
-        memory: Arc::new(Mutex::new(Account::open(broker.client_memory()).empty())),
-    })
-}
+use crate::rules;
 
 pub(crate) struct Node {
     pub(crate) env: Env,
@@ -39,6 +22,18 @@ pub(crate) struct Node {
 }
 
 impl Node {
+    pub(crate) fn new(env: &Env, broker: &Arc<Broker>, creates_entities: bool) -> Self {
+        let creates_entities = creates_entities && broker.gate().security_mode() == Mode::Off;
+        Self {
+            env: env.clone(),
+            broker: Arc::clone(broker),
+            creates_entities,
+            rules: rules::Cache::default(),
+            turns: Turns::default(),
+            memory: Arc::new(Mutex::new(Account::open(broker.client_memory()).empty())),
+        }
+    }
+
     /// Charges memory without making a connection look stalled.
     pub(crate) fn charge(&self, bytes: usize) -> Result<Share, Failure> {
         Share::take(&self.memory, bytes)
@@ -63,30 +58,5 @@ impl Node {
             .housekeeping()
             .with_metadata(|state| state.require(FeatureLevel::TWELVE))?;
         Ok(checked.map_err(BrokerError::from)?)
-    }
-}
-
-fn is_http(start: [u8; 8]) -> bool {
-    ["GET /", "PUT /", "POST /", "DELETE /"].iter().any(|it| start.starts_with(it.as_bytes()))
-}
-
-impl Guest for Node {
-    fn claims(&self, start: [u8; 8]) -> bool {
-        matches!(start, AMQP_HEADER | SASL_HEADER) || is_http(start)
-    }
-
-    fn serve(self: Arc<Self>, opened: Opened, stopping: watch::Receiver<bool>) -> Boxed<'static> {
-        if is_http(opened.start) {
-            let memory = Arc::clone(self.broker.client_memory());
-            return Box::pin(
-                async move { http1::serve_opened(opened, &memory, self, stopping).await },
-            );
-        }
-        Box::pin(async move {
-            let address = opened.remote.address;
-            if let Err(error) = connection::serve(self, opened, stopping).await {
-                tracing::debug!(%address, %error, "closed the connection of an AMQP 1.0 client");
-            }
-        })
     }
 }

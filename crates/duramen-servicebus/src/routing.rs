@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duramen_broker::Session;
-
 use duramen_metadata::{Queue, Topic};
 
 pub(crate) use self::routed::Routed;
@@ -19,10 +18,10 @@ use crate::entity::topic_ttl_ms;
 use crate::error::Failure;
 use crate::format::Budget;
 use crate::limits::VALUES_MAX;
+use crate::memory;
 use crate::message::{Message, Payload, recipients};
 use crate::node::Node;
-
-use crate::work::{self, Work};
+use crate::work::Work;
 
 /// Routes the messages that one call sends to one entity.
 pub(crate) struct Router<'a, 'w> {
@@ -84,7 +83,7 @@ impl<'a, 'w> Router<'a, 'w> {
         let first = Arc::clone(&self.first);
         let mut budget = Budget::new(VALUES_MAX);
         let messages = payload.messages(&mut budget);
-        self.spend(work::of_memory(budget.memory_bytes())).await?;
+        self.spend(memory::work_of(budget.memory_bytes())).await?;
         for bytes in messages? {
             let mut budget = Budget::new(VALUES_MAX);
             let message = Message::parse(bytes, &mut budget);
@@ -111,7 +110,7 @@ impl<'a, 'w> Router<'a, 'w> {
     /// Counts new memory, and the work of filling it.
     async fn hold(&mut self, bytes: usize) -> Result<(), Failure> {
         self.work.held_bytes += bytes;
-        self.spend(work::of_memory(bytes)).await
+        self.spend(memory::work_of(bytes)).await
     }
 
     async fn store(
@@ -133,6 +132,6 @@ impl<'a, 'w> Router<'a, 'w> {
         let bytes = record.memory_bytes() - record.value.as_ref().map_or(0, Bytes::len);
         self.records.push(&target.topic, record)?;
         self.work.held_bytes += bytes;
-        self.spend(bytes + work::of_memory(message.memory_bytes)).await
+        self.spend(bytes + memory::work_of(message.memory_bytes)).await
     }
 }

@@ -3,7 +3,6 @@
 mod cache;
 pub(crate) mod evaluate;
 pub(crate) mod format;
-pub(crate) mod language;
 mod parse;
 mod requests;
 pub(crate) mod scalar;
@@ -13,13 +12,18 @@ mod system;
 mod tests;
 mod tokens;
 
+use duramen_broker::PlainRecord;
+use duramen_queue::Selected;
+
 pub(crate) use self::cache::Cache;
 pub(crate) use self::evaluate::Evaluation;
+use self::evaluate::Sources;
 use self::format::{Filter, Rule, Sql};
 use self::parse::{Expression, Statement};
 pub(crate) use self::requests::manage;
 use self::scalar::Scalar;
-use crate::limits::RULE_PART_BYTES;
+use crate::limits::{self, RULE_PART_BYTES};
+use crate::memory;
 use crate::message::Message;
 
 pub(crate) const DEFAULT: &str = "$Default";
@@ -121,4 +125,46 @@ fn count_parts(rule: &Rule) -> usize {
 /// Returns the label of the rule `$Default`, which accepts all messages.
 pub(crate) fn default_label() -> (String, String) {
     Rule { filter: Filter::True, action: None }.label(DEFAULT)
+}
+
+pub(crate) fn apply(
+    rules: &Rules,
+    record: &PlainRecord,
+    sources: &dyn Sources,
+    work: &mut usize,
+) -> Selected {
+    if rules.accepts_all() {
+        return Selected::Unchanged;
+    }
+    let message = Message::as_sent(record);
+    let header_bytes = record.memory_bytes() - record.value.as_ref().map_or(0, |it| it.len());
+    *work += memory::work_of(message.memory_bytes + header_bytes);
+    let mut is_kept = false;
+    let mut copies = Vec::new();
+    for rule in rules.filters.iter().chain(&rules.actions) {
+        if is_kept && rule.action.is_none() {
+            continue;
+        }
+        if *work > limits::LONG_WORK {
+            return Selected::Failed("the rules need too much work for this message");
+        }
+        let mut evaluation = Evaluation::new(sources);
+        let matches = rule.matches(&message, &mut evaluation);
+        *work += evaluation.work();
+        is_kept |= matches && rule.action.is_none();
+        if matches && rule.action.is_some() {
+            let mut evaluation = Evaluation::new(sources);
+            let changed = rule.copy(&message, &mut evaluation);
+            let mut copy = record.clone();
+            message.change_record(&changed, &mut copy);
+            *work += evaluation.work() + changed.memory_bytes + header_bytes;
+            copies.push(copy);
+        }
+    }
+    match (is_kept, copies.is_empty()) {
+        (false, true) => Selected::Nothing,
+        (true, true) => Selected::Unchanged,
+        (true, false) => Selected::Copies(record.clone(), copies),
+        (false, false) => Selected::Copies(copies.remove(0), copies),
+    }
 }

@@ -1,6 +1,6 @@
 //! Translates the outcomes of deliveries, and passes them to the broker.
 
-use duramen_broker::{OutputTopic, Receipt, Session};
+use duramen_broker::{Receipt, Session};
 use duramen_env::panics::lock;
 use duramen_queue::{Fate, Outcome, Settled};
 use fe2o3_amqp_types::definitions::Fields;
@@ -8,14 +8,13 @@ use fe2o3_amqp_types::messaging::{Accepted, DeliveryState, Modified, Rejected, R
 use serde_amqp::Value;
 use tokio::time::{Instant, sleep};
 
-use crate::client::Client;
+use crate::client::{Client, Verdict};
 use crate::entity::Entity;
 use crate::error::{Condition, Failure, persist};
 use crate::format::as_text;
 use crate::limits;
-use crate::message::{DEAD_DESCRIPTION, DEAD_REASON, property_changes};
-
-pub(crate) type Verdict = Outcome<OutputTopic>;
+use crate::message::property_changes;
+use crate::shown::{DEAD_DESCRIPTION, DEAD_REASON};
 
 pub(crate) fn lock_lost(has_sessions: bool) -> Failure {
     let condition = if has_sessions { Condition::SessionLost } else { Condition::LockLost };

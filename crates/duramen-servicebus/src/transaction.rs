@@ -1,11 +1,7 @@
 //! Transactions. Their work waits in memory, and the commit is one entry of one partition: a
 //! settlement with outputs, or a batch of records.
 
-use std::collections::BTreeMap;
-
-use duramen_broker::Receipt;
 use duramen_env::panics::lock;
-use duramen_net::Charge;
 use duramen_queue::Outcome;
 use duramen_queue::limits::SETTLE_BYTES_MAX;
 use fe2o3_amqp_types::messaging::{Accepted, DeliveryState};
@@ -13,110 +9,14 @@ use fe2o3_amqp_types::transaction::{Declare, Declared, Discharge};
 use tokio::time::Instant;
 
 use crate::client::Client;
-use crate::entity::{Entity, Use};
+use crate::client::link::Link;
+use crate::client::transactions::{Work, too_large, unknown, unsupported};
+use crate::entity::{Entity, Use, entity_of};
 use crate::error::{Condition, Failure};
 use crate::format::{Budget, decode};
-use crate::link::Link;
-use crate::memory::Share;
-use crate::message::{Message, Payload};
+use crate::message::Message;
 use crate::routing::{Routed, Router};
-use crate::settle::{self, Verdict};
-use crate::{limits, work};
-
-/// The open transactions of a connection. One that has failed keeps only its error.
-#[derive(Default)]
-pub(crate) struct Transactions(BTreeMap<Vec<u8>, (Instant, Result<Work, Failure>, Share)>);
-
-/// What a commit does. The settlement and each send have the path of their link.
-#[derive(Default)]
-struct Work {
-    settlement: Option<(String, Receipt, Verdict, (Charge, Share))>,
-    sends: Vec<(String, Payload)>,
-    /// The requests that have arrived, but have not succeeded.
-    requests: i64,
-}
-
-pub(crate) fn unsupported() -> Failure {
-    Condition::NotImplemented.because(
-        "a transaction can settle one message, complete one and send others, or send to one entity",
-    )
-}
-
-fn too_large() -> Failure {
-    Condition::Limit.because(format!(
-        "a transaction may have {} sends and {SETTLE_BYTES_MAX} bytes",
-        limits::TRANSACTION_SENDS_MAX
-    ))
-}
-
-fn unknown() -> Failure {
-    Condition::UnknownTransaction
-        .because("the transaction has ended, or belongs to another connection")
-}
-
-impl Transactions {
-    pub(crate) fn send(
-        &mut self,
-        id: &[u8],
-        path: &str,
-        payload: Result<Payload, Failure>,
-    ) -> Result<(), Failure> {
-        self.change(id, |work| {
-            work.sends.push((path.to_owned(), payload?));
-            let bytes: usize = work.sends.iter().map(|(_, it)| it.bytes.len()).sum();
-            if work.sends.len() > limits::TRANSACTION_SENDS_MAX || bytes > SETTLE_BYTES_MAX {
-                Err(too_large())
-            } else {
-                Ok(())
-            }
-        })
-    }
-
-    pub(crate) fn settle(
-        &mut self,
-        client: &Client,
-        id: &[u8],
-        path: &str,
-        receipt: Receipt,
-        outcome: Verdict,
-    ) -> Result<(), Failure> {
-        self.change(id, |work| {
-            let charge = client.enlisted.charge(outcome.bytes()).ok_or_else(Failure::no_memory)?;
-            // The account does not count a small settlement.
-            let rest = client.node.charge(path.len() + outcome.bytes() - charge.bytes())?;
-            match work.settlement.replace((path.to_owned(), receipt, outcome, (charge, rest))) {
-                Some((_, earlier, ..)) if earlier != receipt => Err(unsupported()),
-                _ => Ok(()),
-            }
-        })
-    }
-
-    pub(crate) fn count_requests(&mut self, id: &[u8], change: i64) -> Result<(), Failure> {
-        self.change(id, |work| {
-            work.requests += change;
-            Ok(())
-        })
-    }
-
-    /// Makes the commit fail, because a part of the work is missing.
-    pub(crate) fn fail(&mut self, id: &[u8], failure: &Failure) {
-        drop(self.change(id, |_| Err(failure.clone())));
-    }
-
-    fn change(
-        &mut self,
-        id: &[u8],
-        change: impl FnOnce(&mut Work) -> Result<(), Failure>,
-    ) -> Result<(), Failure> {
-        let (_, work, _) = self.0.get_mut(id).ok_or_else(unknown)?;
-        change(work.as_mut().map_err(|it| it.clone())?)
-            .inspect_err(|failure| *work = Err(failure.clone()))
-    }
-
-    pub(crate) fn expire(&mut self) {
-        self.0.retain(|_, (since, ..)| since.elapsed() < limits::TRANSACTION_TIME);
-    }
-}
+use crate::{limits, settle, work};
 
 /// Declares or discharges a transaction.
 pub(crate) async fn control(link: &Link, request: &Message) -> Result<DeliveryState, Failure> {
@@ -181,7 +81,6 @@ async fn commit(link: &Link, Work { settlement, sends, requests }: Work) -> Resu
         _ => return Err(unsupported()),
     }
     user.writes().wait_for_short_debt().await;
-    let entity =
-        Entity::open(&client.node, &user, crate::management::entity_of(&path), Use::Manage).await?;
+    let entity = Entity::open(&client.node, &user, entity_of(&path), Use::Manage).await?;
     settle::all(client, &user, &entity, vec![(receipt, outcome)]).await.into_iter().collect()
 }

@@ -11,15 +11,10 @@ use tokio::sync::MutexGuard;
 use tokio::time::Instant;
 
 use crate::client::Client;
+use crate::client::link::Link;
 use crate::error::{Condition, Failure};
 use crate::limits::{self, SLICE_WORK};
-use crate::link::Link;
 use crate::node::Node;
-
-/// Returns the work of decoding or copying something that takes this much memory.
-pub(crate) const fn of_memory(bytes: usize) -> usize {
-    bytes / 4
-}
 
 impl Node {
     /// Pays a request for each full slice of some work, and lets other tasks run. Returns the rest.

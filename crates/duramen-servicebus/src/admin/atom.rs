@@ -6,14 +6,11 @@ use http::{HeaderValue, Response, StatusCode};
 
 use super::Call;
 use super::target::Page;
-use super::xml::{escape, leaf};
+use crate::format::xml::{escape, leaf};
 use crate::rules::scalar::time_text;
 
 const ATOM: &str = r#"xmlns="http://www.w3.org/2005/Atom""#;
 const CONNECT: &str = r#"xmlns="http://schemas.microsoft.com/netservices/2010/10/servicebus/connect" xmlns:i="http://www.w3.org/2001/XMLSchema-instance""#;
-
-/// Stands for a time that is not recorded.
-pub(super) const NO_TIME: &str = "1970-01-01T00:00:00Z";
 
 /// Returns a document whose root is `entry`, `feed` or `Error`.
 pub(super) fn response(root: &str, body: String) -> Response<Bytes> {

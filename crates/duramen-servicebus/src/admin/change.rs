@@ -6,12 +6,14 @@ use duramen_queue::keys::{self, DeadLetters};
 
 use super::describe::Counts;
 use super::find::Found;
-use super::properties::{CREATED, FORWARD_DEAD, FORWARD_TO, Kind, Properties, SESSION, UPDATED};
-use super::settings::{Change, edit};
-use super::xml::{self, Element};
 use super::{Call, Reply, rule};
+use crate::entity::properties::{
+    CREATED, FORWARD_DEAD, FORWARD_TO, Kind, Properties, SESSION, UPDATED,
+};
+use crate::entity::settings::{Change, edit};
 use crate::entity::{DEAD_LETTERS, FORWARD, NAME, SUBSCRIPTIONS, create, topic_of};
 use crate::error::{Condition, Failure};
+use crate::format::xml::{self, Element};
 
 impl Call<'_> {
     pub(super) async fn put(&self, path: &str) -> Reply {

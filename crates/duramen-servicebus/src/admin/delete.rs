@@ -9,8 +9,8 @@ use duramen_queue::keys;
 use http::Response;
 
 use super::find::Found;
-use super::properties::Kind;
 use super::{Call, Reply};
+use crate::entity::properties::Kind;
 use crate::entity::{DEAD_LETTERS, topic_of};
 use crate::error::{Condition, Failure};
 

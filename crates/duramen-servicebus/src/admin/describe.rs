@@ -6,14 +6,13 @@ use duramen_net::Account;
 use futures::future::join_all;
 use http::Response;
 
-use super::atom::{self, NO_TIME};
 use super::find::Found;
-use super::properties::Kind;
 use super::target::Page;
-use super::xml::leaf;
-use super::{Call, Reply};
+use super::{Call, Reply, atom};
+use crate::entity::properties::{Kind, NO_TIME};
 use crate::entity::{DEAD_LETTERS, SUBSCRIPTIONS};
 use crate::error::{Condition, Failure, persist};
+use crate::format::xml::leaf;
 use crate::limits::{PAGE_BYTES_MAX, PARALLEL_COUNTS};
 
 const COUNTS: &str = "http://schemas.microsoft.com/netservices/2011/06/servicebus";

@@ -7,7 +7,7 @@ use duramen_broker::{Operation, Resource};
 use duramen_metadata::{Queue, Settings, Topic};
 
 use super::Call;
-use super::properties::{Kind, Properties};
+use crate::entity::properties::{Kind, Properties};
 use crate::entity::{NAME, SUBSCRIPTIONS, topic_of};
 use crate::error::Failure;
 

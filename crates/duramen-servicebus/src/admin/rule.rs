@@ -5,12 +5,12 @@ use std::sync::Arc;
 use duramen_metadata::Settings;
 use http::Response;
 
-use super::atom::{self, NO_TIME};
 use super::find::Found;
 use super::target::Page;
-use super::xml::{self, Element, escape, leaf};
-use super::{Call, Reply};
+use super::{Call, Reply, atom};
+use crate::entity::properties::NO_TIME;
 use crate::error::{Condition, Failure};
+use crate::format::xml::{self, Element, escape, leaf};
 use crate::rules::format::{CORRELATED, Constants, Filter, Rule, Sql, rules};
 use crate::rules::store::{Store, checked_label};
 use crate::rules::{DEFAULT, default_label};
@@ -20,7 +20,7 @@ const SCHEMA: &str = r#"xmlns:d6p1="http://www.w3.org/2001/XMLSchema""#;
 
 impl Call<'_> {
     fn store(&self, path: &str) -> Result<Store<'_>, Failure> {
-        Store::open(self.node, self.user, &self.node.name_of(path))
+        Store::open(&self.node.broker, self.user, &self.node.name_of(path))
     }
 
     fn rule_entry(&self, store: &Store<'_>, name: &str, rule: &Rule) -> String {

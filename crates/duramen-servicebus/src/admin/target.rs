@@ -2,8 +2,8 @@
 
 use percent_encoding::percent_decode_str;
 
-use super::properties::Kind;
 use crate::entity::SUBSCRIPTIONS;
+use crate::entity::properties::Kind;
 use crate::error::{Condition, Failure};
 use crate::limits::PAGE_ENTRIES_MAX;
 

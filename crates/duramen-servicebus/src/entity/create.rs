@@ -6,10 +6,11 @@ use duramen_broker::{ErrorCode, OwnedQueue, QueueEdit, Session};
 use duramen_metadata::{Settings, TopicRequest};
 use duramen_queue::keys::{self, Beginning, DeadLetters, Skip, Span};
 
+use super::settings::inherited_settings;
 use super::{DEAD_LETTERS, NAME, SUBSCRIPTIONS, Use, topic_of};
 use crate::error::{Condition, Failure};
 use crate::node::Node;
-use crate::{admin, rules};
+use crate::rules;
 
 /// Of a queue that was created at its first use: its first receiver decides whether it has sessions.
 const UNDECIDED: &str = "label.servicebus.undecided";
@@ -151,7 +152,7 @@ pub(crate) async fn at_first_use(
                 .await?;
             settings.extend([keys::START.with(Beginning::Earliest), rules::default_label()]);
             if let Some(found) = queues.known_topic(user, &topic_of(parent))? {
-                settings.extend(admin::inherited_settings(&found.settings)?);
+                settings.extend(inherited_settings(&found.settings)?);
             }
         } else if queues
             .known_topic(user, &topic_of(name))?

@@ -12,8 +12,10 @@ use tokio::sync::mpsc;
 
 use super::intake::Assembly;
 use super::receiver::{self, Disposed, Wishes};
-use super::{Leaving, Link, requests, sender};
-use crate::channel::{Channel, remaining};
+use super::{requests, sender};
+use crate::client::Verdict;
+use crate::client::channel::{Channel, remaining};
+use crate::client::link::{Leaving, Link};
 use crate::error::{Condition, Failure};
 use crate::management::Service;
 use crate::{limits, settle};
@@ -100,7 +102,7 @@ impl Inlet {
         &self,
         id: Option<u32>,
         receipt: Receipt,
-        outcome: settle::Verdict,
+        outcome: Verdict,
         state: Option<&DeliveryState>,
     ) {
         let Kind::Messages(sender) = &self.kind else { return };

@@ -11,7 +11,7 @@ use fe2o3_amqp_types::performatives::Transfer;
 use fe2o3_amqp_types::transaction::{TransactionId, TransactionalState};
 use tokio::sync::mpsc;
 
-use super::Link;
+use crate::client::link::Link;
 use crate::error::{Condition, Failure};
 use crate::limits::{self, MESSAGE_BYTES_MAX};
 use crate::message::Payload;

@@ -17,13 +17,14 @@ use fe2o3_amqp_types::performatives::Attach;
 use serde_amqp::Value;
 use tokio::sync::mpsc;
 
-use super::{Link, session};
+use super::session;
+use crate::client::Verdict;
+use crate::client::link::Link;
 use crate::entity::{Entity, Use};
 use crate::error::{Condition, Failure, persist};
 use crate::format::{as_integer, ids};
-use crate::limits;
-use crate::message::Shown;
-use crate::settle::{self, Verdict};
+use crate::shown::Shown;
+use crate::{limits, settle};
 
 /// What a receiver's `attach` asks for.
 pub(super) struct Wishes {

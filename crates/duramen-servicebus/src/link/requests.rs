@@ -9,8 +9,8 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::time::timeout;
 
-use super::Link;
 use super::intake::{Incoming, Intake};
+use crate::client::link::Link;
 use crate::error::{Condition, Failure};
 use crate::management::{self, Request, Service};
 use crate::message::Message;

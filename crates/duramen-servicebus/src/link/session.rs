@@ -9,12 +9,12 @@ use duramen_queue::{Accept, SessionLock};
 use serde_amqp::Value;
 use tokio::time::Instant;
 
-use super::Link;
 use crate::client::Held;
+use crate::client::link::Link;
 use crate::error::{Condition, Failure, persist};
 use crate::format::{as_text, encode};
 use crate::limits;
-use crate::message::after;
+use crate::shown::after;
 
 pub(super) const FILTER: &str = "com.microsoft:session-filter";
 const LOCKED_UNTIL: &str = "com.microsoft:locked-until-utc";

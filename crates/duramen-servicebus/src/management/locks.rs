@@ -10,12 +10,14 @@ use serde_amqp::Value;
 use serde_amqp::primitives::Array;
 
 use super::{Answer, Call, DONE, invalid};
+use crate::client::Verdict;
 use crate::entity::Entity;
 use crate::error::{Condition, Failure, persist};
 use crate::format::{LAST_MILLIS, as_text, field, ids, map, time};
 use crate::limits;
-use crate::message::{DEAD_DESCRIPTION, DEAD_REASON, after, property_changes};
-use crate::settle::{self, Verdict, lock_lost};
+use crate::message::property_changes;
+use crate::settle::{self, lock_lost};
+use crate::shown::{DEAD_DESCRIPTION, DEAD_REASON, after};
 
 impl Call<'_> {
     fn receipts(&self, entity: &Entity) -> Result<Vec<Receipt>, Failure> {

@@ -12,7 +12,7 @@ use super::{Answer, Call};
 use crate::entity::Entity;
 use crate::error::{Condition, Failure, persist};
 use crate::format::{as_integer, ids, map};
-use crate::message::Shown;
+use crate::shown::Shown;
 use crate::{limits, settle};
 
 fn listed(messages: Vec<Value>) -> Answer {

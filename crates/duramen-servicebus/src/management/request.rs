@@ -6,11 +6,11 @@ use duramen_queue::limits::SESSION_STATE_BYTES_MAX;
 use serde_amqp::Value;
 
 use super::{Service, operation};
+use crate::client::link::Link;
 use crate::error::Failure;
 use crate::format::{Budget, decode};
-use crate::link::Link;
 use crate::message::Message;
-use crate::{limits, work};
+use crate::{limits, memory};
 
 pub(crate) struct Request {
     pub(crate) message: Message,
@@ -27,7 +27,7 @@ impl Request {
         let client = link.client();
         let _turn = client.decoding.lock().await;
         let (request, decoded_bytes) = Self::parse(service, bytes);
-        let work = work::of_memory(decoded_bytes);
+        let work = memory::work_of(decoded_bytes);
         let reply_bytes = request.as_ref().map_or(0, |it| it.reply_bytes());
         let needed = limits::REQUEST_BYTES + decoded_bytes + reply_bytes;
         let mut charge = client.decoded.empty();

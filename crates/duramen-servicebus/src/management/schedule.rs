@@ -5,7 +5,8 @@ use duramen_types::PartitionId;
 use serde_amqp::Value;
 use serde_amqp::primitives::Array;
 
-use super::{Answer, Call, DONE, entity_of};
+use super::{Answer, Call, DONE};
+use crate::entity::entity_of;
 use crate::error::{Condition, persist};
 use crate::format::{as_integer, field, ids, map};
 use crate::message::Payload;

@@ -1,8 +1,7 @@
 //! Marks a record as the result of rules: it is only for the subscriptions that its headers name.
 
 use duramen_broker::PlainRecord;
-
-use crate::entity::SUBSCRIPTIONS;
+use duramen_broker::labels::servicebus::SUBSCRIPTIONS;
 
 const ROUTED: &str = "servicebus-routed";
 const TO: &str = "servicebus-to.";

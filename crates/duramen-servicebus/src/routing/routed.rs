@@ -10,9 +10,9 @@ use duramen_metadata::Topic;
 use duramen_queue::Output;
 use futures::future::join_all;
 
+use crate::client::transactions::unsupported;
 use crate::error::{Condition, Failure};
 use crate::limits::ROUTED_BYTES_MAX;
-use crate::transaction::unsupported;
 use crate::work::Work;
 
 #[derive(Default)]

@@ -11,11 +11,12 @@ use duramen_queue::keys::{self, SESSIONS};
 use duramen_queue::limits::SESSION_NAME_BYTES_MAX;
 use duramen_types::{FeatureLevel, TopicPartition};
 
+use crate::entity::settings::has_keyed_ids;
 use crate::entity::{FORWARD, NAME, SUBSCRIPTIONS, Use, check_status, create, topic_of};
 use crate::error::{Condition, Failure, persist};
+use crate::limits;
 use crate::message::Message;
 use crate::node::Node;
-use crate::{admin, limits};
 
 /// A queue or a topic as a destination.
 pub(super) struct Target {
@@ -168,7 +169,7 @@ impl<'a> Targets<'a> {
         check_status(&topic.settings, "Send")?;
         let is_topic = topic.settings.contains_key(NAME);
         Ok(Some(Arc::new(Target {
-            has_keyed_ids: admin::has_keyed_ids(if is_topic { &topic.settings } else { settings }),
+            has_keyed_ids: has_keyed_ids(if is_topic { &topic.settings } else { settings }),
             requires_sessions: is_topic_of(&topic, name) && SESSIONS.is(settings, &"on"),
             has_other_readers: !others.is_empty() || !is_topic,
             is_compacted: topic.compaction().is_some(),

@@ -1,6 +1,6 @@
 //! Answers the clients' rule managers, which use AMQP.
 
-use duramen_broker::Session;
+use duramen_broker::{Broker, Session};
 use serde_amqp::Value;
 use serde_amqp::described::Described;
 use serde_amqp::descriptor::Descriptor;
@@ -10,7 +10,6 @@ use super::scalar::Scalar;
 use super::store::Store;
 use crate::error::{Condition, Failure, persist};
 use crate::format::{as_integer, as_text, field, map};
-use crate::node::Node;
 
 const RULE: u64 = 0x0137_0000_0004;
 const NO_ACTION: u64 = 0x0137_0000_0005;
@@ -24,14 +23,14 @@ const COMPATIBILITY_LEVEL: i32 = 20;
 
 /// Executes `add-rule`, `remove-rule` or `enumerate-rules`. Returns the body of the reply.
 pub(crate) async fn manage(
-    node: &Node,
+    broker: &Broker,
     user: &Session,
     queue: &str,
     operation: &str,
     body: &Value,
 ) -> Result<Value, Failure> {
-    persist(|| node.broker.housekeeping().refresh_metadata()).await?;
-    let store = Store::open(node, user, queue)?;
+    persist(|| broker.housekeeping().refresh_metadata()).await?;
+    let store = Store::open(broker, user, queue)?;
     let name = field(body, "rule-name").and_then(as_text).unwrap_or_default();
     match operation {
         "add-rule" => {

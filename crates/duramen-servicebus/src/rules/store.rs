@@ -2,15 +2,14 @@
 
 use std::sync::Arc;
 
-use duramen_broker::{QueueEdit, Session};
+use duramen_broker::labels::servicebus::{DEAD_LETTERS, SUBSCRIPTIONS};
+use duramen_broker::{Broker, QueueEdit, Session};
 use duramen_metadata::{Queue, Settings};
 
 use super::Program;
 use super::format::{PREFIX, Rule, rules};
-use crate::entity::{DEAD_LETTERS, SUBSCRIPTIONS};
 use crate::error::{Condition, Failure};
 use crate::limits::{RULE_ACTIONS_MAX, RULE_NAME_CHARS_MAX};
-use crate::node::Node;
 
 /// Returns the label of a rule, if a queue with these settings can have it.
 pub(crate) fn checked_label(
@@ -39,19 +38,19 @@ pub(crate) fn checked_label(
 
 /// The rules of one subscription, for one call.
 pub(crate) struct Store<'a> {
-    node: &'a Node,
+    broker: &'a Broker,
     user: &'a Session,
     pub(crate) queue: Arc<Queue>,
 }
 
 impl<'a> Store<'a> {
     /// The caller has refreshed the metadata.
-    pub(crate) fn open(node: &'a Node, user: &'a Session, name: &str) -> Result<Self, Failure> {
+    pub(crate) fn open(broker: &'a Broker, user: &'a Session, name: &str) -> Result<Self, Failure> {
         if !name.contains(SUBSCRIPTIONS) || name.ends_with(DEAD_LETTERS) {
             return Err(Condition::NotAllowed.because("only a subscription has rules"));
         }
-        let queue = node.broker.queues().known_queue(user, name)?;
-        Ok(Self { node, user, queue: queue.ok_or_else(|| Failure::missing(name))? })
+        let queue = broker.queues().known_queue(user, name)?;
+        Ok(Self { broker, user, queue: queue.ok_or_else(|| Failure::missing(name))? })
     }
 
     /// Returns the name of an existing rule in its original case.
@@ -82,8 +81,8 @@ impl<'a> Store<'a> {
 
     async fn alter(&self, set: Settings, unset: Vec<String>) -> Result<(), Failure> {
         let edit = QueueEdit { name: self.queue.name.clone(), set, unset, ..QueueEdit::default() };
-        self.node.broker.queues().alter_known_queue(self.user, edit).await?;
-        self.node.broker.housekeeping().spread_metadata().await;
+        self.broker.queues().alter_known_queue(self.user, edit).await?;
+        self.broker.housekeeping().spread_metadata().await;
         Ok(())
     }
 }

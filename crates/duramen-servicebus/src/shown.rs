@@ -8,9 +8,10 @@ use duramen_types::Timestamp;
 use fe2o3_amqp_types::messaging::MessageId;
 use serde_amqp::Value;
 
-use super::Message;
 use crate::entity::Entity;
 use crate::format::{LAST_MILLIS, ids, time};
+use crate::memory;
+use crate::message::Message;
 
 pub(crate) const DEAD_REASON: &str = "DeadLetterReason";
 pub(crate) const DEAD_DESCRIPTION: &str = "DeadLetterErrorDescription";
@@ -73,7 +74,7 @@ impl Shown {
 
     /// Adds the work of showing the message to `work`.
     pub(crate) fn encode(self, work: &mut usize) -> Vec<u8> {
-        *work += crate::work::of_memory(self.0.memory_bytes);
+        *work += memory::work_of(self.0.memory_bytes);
         self.0.encode()
     }
 

@@ -10,7 +10,7 @@ use fe2o3_amqp_types::performatives::{Begin, Disposition, End, Flow, Transfer};
 use serde::Serialize;
 use tokio::sync::Notify;
 
-use crate::client::Client;
+use super::Client;
 use crate::format::TRANSFER_OVERHEAD;
 use crate::limits;
 use crate::memory::Share;

@@ -1,12 +1,12 @@
 //! The XML of requests and responses.
 
-pub(super) use duramen_net::xml::{Element, escape};
+pub(crate) use duramen_net::xml::{Element, escape};
 
 use crate::error::{Condition, Failure};
 use crate::limits::{XML_DEPTH_MAX, XML_TAGS_MAX};
 
 /// Returns the memory that the tree of a document can take, unless it has too many tags.
-pub(super) fn memory_bytes(body: &[u8]) -> Result<usize, Failure> {
+pub(crate) fn memory_bytes(body: &[u8]) -> Result<usize, Failure> {
     let tags = body.iter().filter(|it| **it == b'<').count();
     if tags > XML_TAGS_MAX {
         return Err(Condition::Argument.because(format!("the body may have {XML_TAGS_MAX} tags")));
@@ -16,7 +16,7 @@ pub(super) fn memory_bytes(body: &[u8]) -> Result<usize, Failure> {
 }
 
 /// Returns the content of an Atom entry.
-pub(super) fn description(body: &[u8]) -> Result<Element, Failure> {
+pub(crate) fn description(body: &[u8]) -> Result<Element, Failure> {
     let entry = Element::parse(body, XML_DEPTH_MAX).filter(|it| it.name == "entry");
     let content = entry.and_then(|it| it.children.into_iter().find(|it| it.name == "content"));
     content.and_then(|mut it| it.children.pop()).ok_or_else(|| {
@@ -27,7 +27,7 @@ pub(super) fn description(body: &[u8]) -> Result<Element, Failure> {
 }
 
 /// Writes an element that contains text.
-pub(super) fn leaf(name: &str, text: &str) -> String {
+pub(crate) fn leaf(name: &str, text: &str) -> String {
     format!("<{name}>{}</{name}>", escape(text))
 }
 

@@ -2,40 +2,42 @@
 
 use std::collections::BTreeMap;
 
-use super::atom::NO_TIME;
-use super::xml::{Element, leaf};
-use crate::entity::path_of;
+use super::path_of;
 use crate::error::{Condition, Failure};
+use crate::format::xml::{Element, leaf};
 use crate::limits::{MESSAGE_BYTES_MAX, USER_METADATA_CHARS_MAX};
 use crate::rules::scalar::{duration_text, parse_duration};
 
-pub(super) const LOCK: &str = "LockDuration";
-pub(super) const DETECTS: &str = "RequiresDuplicateDetection";
-pub(super) const WINDOW: &str = "DuplicateDetectionHistoryTimeWindow";
-pub(super) const PARTITIONED: &str = "EnablePartitioning";
-pub(super) const SESSION: &str = "RequiresSession";
-pub(super) const TTL: &str = "DefaultMessageTimeToLive";
-pub(super) const BURIES: &str = "DeadLetteringOnMessageExpiration";
-pub(super) const DELIVERIES: &str = "MaxDeliveryCount";
-pub(super) const STATE: &str = "Status";
-pub(super) const FORWARD_TO: &str = "ForwardTo";
-pub(super) const FORWARD_DEAD: &str = "ForwardDeadLetteredMessagesTo";
-pub(super) const CREATED: &str = "CreatedAt";
-pub(super) const UPDATED: &str = "UpdatedAt";
+pub(crate) const LOCK: &str = "LockDuration";
+pub(crate) const DETECTS: &str = "RequiresDuplicateDetection";
+pub(crate) const WINDOW: &str = "DuplicateDetectionHistoryTimeWindow";
+pub(crate) const PARTITIONED: &str = "EnablePartitioning";
+pub(crate) const SESSION: &str = "RequiresSession";
+pub(crate) const TTL: &str = "DefaultMessageTimeToLive";
+pub(crate) const BURIES: &str = "DeadLetteringOnMessageExpiration";
+pub(crate) const DELIVERIES: &str = "MaxDeliveryCount";
+pub(crate) const STATE: &str = "Status";
+pub(crate) const FORWARD_TO: &str = "ForwardTo";
+pub(crate) const FORWARD_DEAD: &str = "ForwardDeadLetteredMessagesTo";
+pub(crate) const CREATED: &str = "CreatedAt";
+pub(crate) const UPDATED: &str = "UpdatedAt";
+
+/// Stands for a time that is not recorded.
+pub(crate) const NO_TIME: &str = "1970-01-01T00:00:00Z";
 
 /// .NET's `TimeSpan.MaxValue`. Clients round it differently, so all times above a century mean it.
 const NEVER: &str = "P10675199DT2H48M5.4775807S";
 const CENTURY_MS: i64 = 100 * 365 * 86_400_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     Queue,
     Topic,
     Subscription,
 }
 
 impl Kind {
-    pub(super) fn element(self) -> String {
+    pub(crate) fn element(self) -> String {
         format!("{self:?}Description")
     }
 
@@ -124,14 +126,14 @@ impl Type {
     }
 }
 
-pub(super) struct Properties {
-    pub(super) kind: Kind,
+pub(crate) struct Properties {
+    pub(crate) kind: Kind,
     /// The values that differ from the defaults, in their normal spelling.
-    pub(super) values: BTreeMap<String, String>,
+    pub(crate) values: BTreeMap<String, String>,
 }
 
 impl Properties {
-    pub(super) fn read(kind: Kind, description: &Element) -> Result<Self, Failure> {
+    pub(crate) fn read(kind: Kind, description: &Element) -> Result<Self, Failure> {
         if description.child("AuthorizationRules").is_some_and(|it| !it.children.is_empty()) {
             return Err(Condition::NotAllowed.because(
                 "AuthorizationRules are not supported: use Duramen's users and permissions",
@@ -153,11 +155,11 @@ impl Properties {
     }
 
     /// Returns an empty text if this kind of entity lacks the property.
-    pub(super) fn get(&self, name: &str) -> &str {
+    pub(crate) fn get(&self, name: &str) -> &str {
         self.values.get(name).map(String::as_str).or(self.default_of(name)).unwrap_or_default()
     }
 
-    pub(super) fn set(&mut self, name: &str, value: &str) {
+    pub(crate) fn set(&mut self, name: &str, value: &str) {
         if self.default_of(name).is_some_and(|it| it != value) {
             self.values.insert(name.to_owned(), value.to_owned());
         } else {
@@ -165,16 +167,16 @@ impl Properties {
         }
     }
 
-    pub(super) fn is_on(&self, name: &str) -> bool {
+    pub(crate) fn is_on(&self, name: &str) -> bool {
         self.get(name) == "true"
     }
 
     /// Returns a duration, unless it is unlimited.
-    pub(super) fn millis(&self, name: &str) -> Option<u64> {
+    pub(crate) fn millis(&self, name: &str) -> Option<u64> {
         parse_duration(self.get(name)).filter(|it| *it <= CENTURY_MS).map(i64::unsigned_abs)
     }
 
-    pub(super) fn to_xml(&self, host: &str) -> String {
+    pub(crate) fn to_xml(&self, host: &str) -> String {
         let elements = self.kind.rows().map(|(name, form, _)| match (form, self.get(name)) {
             (Type::Path | Type::Text, "") => String::new(),
             (Type::Path, path) => leaf(name, &format!("sb://{host}/{path}")),

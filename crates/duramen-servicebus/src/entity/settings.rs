@@ -11,7 +11,7 @@ use super::properties::{
     BURIES, DELIVERIES, DETECTS, FORWARD_DEAD, FORWARD_TO, Kind, LOCK, PARTITIONED, Properties,
     SESSION, STATE, TTL, WINDOW,
 };
-use crate::entity::{FORWARD, STATUS, TOPIC_TTL, topic_of};
+use super::{FORWARD, STATUS, TOPIC_TTL, topic_of};
 use crate::error::{Condition, Failure};
 use crate::rules::scalar::duration_text;
 
@@ -21,9 +21,9 @@ const DERIVED: [&str; 7] = [LOCK, SESSION, TTL, BURIES, DELIVERIES, STATE, FORWA
 const HOUR_MS: u64 = 3_600_000;
 
 /// A key with its new value; `None` resets it.
-pub(super) type Change = (&'static str, Option<String>);
+pub(crate) type Change = (&'static str, Option<String>);
 
-pub(super) fn edit(name: &str, changes: &[Change]) -> QueueEdit {
+pub(crate) fn edit(name: &str, changes: &[Change]) -> QueueEdit {
     let mut edit = QueueEdit { name: name.to_owned(), ..QueueEdit::default() };
     for (key, value) in changes.iter().cloned() {
         match value {
@@ -45,8 +45,14 @@ pub(crate) fn has_keyed_ids(settings: &Settings) -> bool {
         && (stored.is_on(DETECTS) || settings.contains_key(keys::DEDUP_WINDOW.name()))
 }
 
+/// Returns the settings that a new subscription inherits from its topic.
+pub(crate) fn inherited_settings(topic: &Settings) -> Result<Settings, Failure> {
+    let (key, window) = Properties::of(Kind::Topic, topic)?.window();
+    Ok(window.map(|it| (key.to_owned(), it)).into_iter().collect())
+}
+
 impl Properties {
-    pub(super) fn of(kind: Kind, settings: &Settings) -> Result<Self, Failure> {
+    pub(crate) fn of(kind: Kind, settings: &Settings) -> Result<Self, Failure> {
         let values = settings.get(STORED).and_then(|it| serde_json::from_str(it).ok());
         let mut all = Self { kind, values: values.unwrap_or_default() };
         all.set(STATE, settings.get(STATUS).map_or("Active", String::as_str));
@@ -87,16 +93,16 @@ impl Properties {
         self.millis(name).map(|it| Span::Exact(Duration::from_millis(it)))
     }
 
-    pub(super) fn lease(&self) -> Change {
+    pub(crate) fn lease(&self) -> Change {
         keys::LEASE.change(self.span(LOCK))
     }
 
-    pub(super) fn window(&self) -> Change {
+    pub(crate) fn window(&self) -> Change {
         keys::DEDUP_WINDOW.change(self.span(WINDOW).filter(|_| self.is_on(DETECTS)))
     }
 
     /// Checks the ranges of the queue engine, so that errors name the property.
-    pub(super) fn check(&self) -> Result<(), Failure> {
+    pub(crate) fn check(&self) -> Result<(), Failure> {
         for (name, applies, hours) in
             [(LOCK, self.kind != Kind::Topic, 12), (WINDOW, self.is_on(DETECTS), 1)]
         {
@@ -113,7 +119,7 @@ impl Properties {
     }
 
     /// Returns all settings that the properties determine, except for the topic of dead letters.
-    pub(super) fn settings(&self) -> Vec<Change> {
+    pub(crate) fn settings(&self) -> Vec<Change> {
         let mut stored = self.values.clone();
         stored.retain(|name, _| !DERIVED.contains(&name.as_str()));
         let mut all = vec![
@@ -140,7 +146,7 @@ impl Properties {
     }
 
     /// Returns only the settings that differ, so that the others stay as they are.
-    pub(super) fn changes_from(&self, old: &Self) -> Vec<Change> {
+    pub(crate) fn changes_from(&self, old: &Self) -> Vec<Change> {
         let old = old.settings();
         self.settings().into_iter().filter(|it| it.0 == STORED || !old.contains(it)).collect()
     }

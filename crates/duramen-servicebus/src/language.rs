@@ -3,17 +3,17 @@
 use std::sync::Arc;
 
 use duramen_broker::labels::CREATED_FOR;
-use duramen_broker::{PlainRecord, Readdress, RuleLanguage};
+use duramen_broker::{Readdress, RuleLanguage};
 use duramen_env::Env;
 use duramen_metadata::{Queue, State, Topic};
 use duramen_queue::{Candidate, Rule, Selected, headers, keys};
 use duramen_types::Timestamp;
 
-use super::evaluate::Sources;
-use super::{Cache, Evaluation, Rules, format};
+use crate::entity::settings::has_keyed_ids;
 use crate::entity::{DEAD_LETTERS, NAME, SUBSCRIPTIONS, check_status, topic_ttl_ms};
 use crate::message::{Message, recipients};
-use crate::{admin, limits, work};
+use crate::rules::evaluate::Sources;
+use crate::rules::{Cache, apply, format};
 
 /// Returns the language of Service Bus's rules, which the broker of every node needs.
 pub fn rule_language(env: &Env) -> Arc<dyn RuleLanguage> {
@@ -80,7 +80,7 @@ impl RuleLanguage for Language {
             return Err("the destination is disabled".to_owned());
         }
         let is_topic = topic.settings.contains_key(NAME);
-        let has_keyed_ids = admin::has_keyed_ids(if is_topic { &topic.settings } else { settings });
+        let has_keyed_ids = has_keyed_ids(if is_topic { &topic.settings } else { settings });
         let ttl_ms = topic_ttl_ms(topic);
         Ok(Box::new(move |record| {
             recipients::unmark(record);
@@ -108,47 +108,5 @@ impl Sources for Arrival<'_> {
 
     fn new_id(&self) -> String {
         self.env.new_id()
-    }
-}
-
-pub(super) fn apply(
-    rules: &Rules,
-    record: &PlainRecord,
-    sources: &dyn Sources,
-    work: &mut usize,
-) -> Selected {
-    if rules.accepts_all() {
-        return Selected::Unchanged;
-    }
-    let message = Message::as_sent(record);
-    let header_bytes = record.memory_bytes() - record.value.as_ref().map_or(0, |it| it.len());
-    *work += work::of_memory(message.memory_bytes + header_bytes);
-    let mut is_kept = false;
-    let mut copies = Vec::new();
-    for rule in rules.filters.iter().chain(&rules.actions) {
-        if is_kept && rule.action.is_none() {
-            continue;
-        }
-        if *work > limits::LONG_WORK {
-            return Selected::Failed("the rules need too much work for this message");
-        }
-        let mut evaluation = Evaluation::new(sources);
-        let matches = rule.matches(&message, &mut evaluation);
-        *work += evaluation.work();
-        is_kept |= matches && rule.action.is_none();
-        if matches && rule.action.is_some() {
-            let mut evaluation = Evaluation::new(sources);
-            let changed = rule.copy(&message, &mut evaluation);
-            let mut copy = record.clone();
-            message.change_record(&changed, &mut copy);
-            *work += evaluation.work() + changed.memory_bytes + header_bytes;
-            copies.push(copy);
-        }
-    }
-    match (is_kept, copies.is_empty()) {
-        (false, true) => Selected::Nothing,
-        (true, true) => Selected::Unchanged,
-        (true, false) => Selected::Copies(record.clone(), copies),
-        (false, false) => Selected::Copies(copies.remove(0), copies),
     }
 }
