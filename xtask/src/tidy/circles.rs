@@ -7,7 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{File, Finding};
 
 /// The sources that are checked.
-const ROOTS: [&str; 2] = ["crates/duramen-broker/src/", "crates/duramen-node/src/"];
+const ROOTS: [&str; 7] = [
+    "crates/duramen-broker/src/",
+    "crates/duramen-node/src/",
+    "crates/duramen-amqp/src/",
+    "crates/duramen-azure/src/",
+    "crates/duramen-pubsub/src/",
+    "crates/duramen-servicebus/src/",
+    "crates/duramen-sqs/src/",
+];
 
 /// For each module, the modules that it imports, each with the first file that does so.
 type Imports<'a> = BTreeMap<&'a str, BTreeMap<&'a str, &'a str>>;
