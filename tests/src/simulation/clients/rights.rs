@@ -39,7 +39,8 @@ async fn try_run(world: &World, client: &Client) -> Result<(), String> {
     world
         .insist("add the ACLs", async || security.add_acls(permissions.first_acls()).await)
         .await?;
-    let history = History::new(&permissions);
+    let history =
+        History::new(&permissions, world.plan.level < duramen_types::FeatureLevel::FOURTEEN);
     let mut users = Vec::new();
     for (number, name) in (3_000..).zip(USERS) {
         let connect = async || User::connect(world, &history, name, number).await;

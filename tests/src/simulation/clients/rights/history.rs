@@ -25,6 +25,8 @@ struct Attempt {
 pub(super) struct History<'a> {
     permissions: &'a Permissions,
     attempts: RefCell<Vec<Attempt>>,
+    /// Forwarding from before an upgrade has no owner, so it outlasts a revocation.
+    is_upgraded: bool,
 }
 
 fn mark_in(bytes: Option<&[u8]>) -> Option<usize> {
@@ -32,8 +34,8 @@ fn mark_in(bytes: Option<&[u8]>) -> Option<usize> {
 }
 
 impl<'a> History<'a> {
-    pub(super) fn new(permissions: &'a Permissions) -> Self {
-        Self { permissions, attempts: RefCell::default() }
+    pub(super) fn new(permissions: &'a Permissions, is_upgraded: bool) -> Self {
+        Self { permissions, is_upgraded, attempts: RefCell::default() }
     }
 
     /// Returns the mark of a new attempt.
@@ -118,7 +120,9 @@ impl<'a> History<'a> {
                 .ok_or_else(unknown)?;
             let mut forwards = GUARDED.into_iter().flat_map(|from| self.forwards(from));
             if !forwards.any(|(user, next)| {
-                next == to && self.permissions.of(user, to).may_write(sent.began, Duration::MAX)
+                next == to
+                    && (self.is_upgraded
+                        || self.permissions.of(user, to).may_write(sent.began, Duration::MAX))
             }) {
                 return Err(format!("{to}/{} was forwarded without permission", record.offset));
             }
