@@ -157,7 +157,9 @@ impl Messages {
         stored: &StoredRecord,
         message: &Message,
     ) -> Selected {
-        if message.deliveries > 0 || !self.ledger.routing.has_actions() {
+        // A worker may have had the original while the queue could neither forward nor copy it.
+        let is_final = message.deliveries > 0 && !self.index.forwards(stored.record.offset);
+        if is_final || !self.ledger.routing.has_actions() {
             return Selected::Unchanged;
         }
         match self.select(round, stored) {

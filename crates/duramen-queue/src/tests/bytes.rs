@@ -79,6 +79,7 @@ fn changes() -> Vec<(Change, String)> {
         (L::Mark(MarkBlock::of(at(130))), "0b 02 04"),
         (L::Unmark(at(5)), "0c 05"),
         (L::Sponsor("u".into()), "0d 01 75"),
+        (L::Routing(routing()), "0e 01 01 01 01 6e 01 74 01 02 03 01 04"),
     ];
     let route = [
         (RouteChange::Delete, "05"),
@@ -270,4 +271,13 @@ proptest! {
             Err(_) => assert!(!damage.is_empty()),
         }
     }
+}
+
+fn routing() -> Box<crate::format::Routing> {
+    let rule = Rule { name: "n".to_owned(), text: "t".to_owned(), has_action: true };
+    Box::new(crate::format::Routing {
+        rules_from: Some(at(1)),
+        rules: vec![(rule, at(2)..at(3))],
+        forward_from: Some(at(4)),
+    })
 }

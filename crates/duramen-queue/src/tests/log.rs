@@ -133,7 +133,7 @@ impl Routes for Log {
     }
 
     fn topic_for_copies(&self, _: &str) -> Option<Destination> {
-        self.destination("out")
+        if self.denies_copies { None } else { self.destination("out") }
     }
 
     fn next_hop(&self, _: &str, topic: &str) -> Result<Hop<'_>, String> {
@@ -229,7 +229,7 @@ impl Partition for Log {
             assert_eq!(user, self.user.as_bytes(), "the job has lost its user");
         }
         let delay = if self.copies_left.get() == Some(0) { Duration::MAX } else { Duration::ZERO };
-        (!self.denies_copies).then_some(delay)
+        (!self.denies_copies || matches!(sponsor, Sponsor::Rules(_))).then_some(delay)
     }
 
     fn charge_copy(&self, _: Sponsor<'_>, _: usize) {

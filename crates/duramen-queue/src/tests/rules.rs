@@ -161,3 +161,16 @@ fn rules_wait_for_the_quota_of_their_owner() {
     assert_eq!(queue.take(9), [0]);
     assert_eq!(queue.wait_for(1), 5_000);
 }
+
+#[test]
+fn actions_apply_to_a_message_that_a_worker_had_during_a_refusal() {
+    let mut queue = Harness::new("forward=out", &[]);
+    set_rules(&mut queue, &["m+1", "m+2"]);
+    queue.log.denies_copies = true;
+    queue.produce(&["m"]);
+    assert_eq!(queue.work(1, Outcome::Release), [0]);
+    queue.log.denies_copies = false;
+    queue.advance(1_000);
+    queue.send_all();
+    assert_eq!(queue.out.values(), ["m+1", "m+2"]);
+}
