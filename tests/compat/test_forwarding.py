@@ -242,6 +242,13 @@ def test_invalid_destination_is_rejected(cluster, end, value, cause):
     assert forward_of(cluster, end) == "none"
 
 
+def test_queue_cannot_begin_to_read_its_destination(cluster, admin, name, end):
+    admin.create_queue(name, forward_to=end)
+    with pytest.raises(subprocess.CalledProcessError) as caught:
+        duramen(cluster, f"queue alter {name} --topic {end}")
+    assert "reads this topic" in caught.value.stderr
+
+
 def test_restore_keeps_the_rules_of_the_backlog(request, tmp_path):
     old, new = start(request, 1), start(request, 1)
     with admin_client(old.nodes[1]["servicebus"]) as admin:

@@ -422,11 +422,15 @@ impl Queues {
         }
         let is_restoring =
             |id: &_| local.metadata().state().topic_by_id(*id).is_some_and(|it| it.is_restoring());
-        if !edit.set.contains_key(keys::FORWARD.name()) || queue.topics.keys().all(is_restoring) {
+        if queue.topics.keys().all(is_restoring) {
             return Ok(());
         }
-        let topic = self.gate.open_topic(caller, Operation::Write, topic).await?;
-        if queue.topics.contains_key(&topic.id) && rules.is_none() {
+        let mut makes_cycle = edit.topics.iter().any(|(name, weight)| name == topic && *weight > 0);
+        if edit.set.contains_key(keys::FORWARD.name()) {
+            let topic = self.gate.open_topic(caller, Operation::Write, topic).await?;
+            makes_cycle = queue.topics.contains_key(&topic.id);
+        }
+        if makes_cycle && rules.is_none() {
             return Err(BrokerError::invalid(keys::FORWARD.name(), "the queue reads this topic"));
         }
         Ok(())
