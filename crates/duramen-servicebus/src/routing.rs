@@ -45,9 +45,7 @@ impl<'a, 'w> Router<'a, 'w> {
         let node = &*work.client().node;
         let mut targets = Targets::new(node, user);
         let first = targets.first(path).await?;
-        if targets.is_direct {
-            first.await_routing(node).await?;
-        }
+
         Ok(Self { node, user, work, targets, first, records: Routed::default(), sent_key: None })
     }
 

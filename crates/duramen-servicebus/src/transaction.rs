@@ -75,6 +75,7 @@ async fn commit(link: &Link, Work { settlement, sends, requests }: Work) -> Resu
     };
     let user = client.session(&path)?;
     let _charge = routing.finish(&user, routed.bytes).await?;
+    routed.await_routing(client.node.broker.queues()).await?;
     match &mut outcome {
         Outcome::Done { outputs, .. } => *outputs = routed.into_outputs(),
         _ if sends.is_empty() => {}

@@ -1,5 +1,6 @@
 //! Gives dispatchers the language of rules, and the topics to which their queues may write.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use duramen_env::panics::lock;
 use duramen_metadata::{Queue, State, Topic};
 use duramen_queue::{Candidate, Destination, Hop, Routes, Rule, Selected, Sponsor, keys};
 use duramen_record::PlainRecord;
-use duramen_types::{FeatureLevel, TopicPartition};
+use duramen_types::{FeatureLevel, PartitionId, TopicPartition};
 
 use super::sources::OpenQueue;
 use super::view::View;
@@ -20,6 +21,7 @@ use crate::error::BrokerError;
 use crate::labels::servicebus;
 use crate::limits;
 use crate::log::publish::destination;
+use crate::parallel::in_parallel;
 
 /// Partitions that a node remembers as prepared. Beyond that, it asks their leaders again.
 const PREPARED_PARTITIONS: usize = 100_000;
@@ -50,13 +52,35 @@ pub trait RuleLanguage: std::fmt::Debug + Send + Sync {
 }
 
 impl Queues {
-    /// Waits until the ledgers of a partition have their rules and forwarding. After an upgrade or a
-    /// restore, these apply only to the records that are stored later.
+    /// Waits until the ledgers of the partitions for some records have their rules and forwarding. After an
+    /// upgrade or a restore, these apply only to the records that are stored later.
     ///
     /// # Errors
-    /// [`BrokerError`] if the partition has no leader.
+    /// [`BrokerError`] if such a partition has no leader. A record without a key may go to any.
     #[boxed]
-    pub async fn await_routing(&self, id: TopicPartition) -> Result<(), BrokerError> {
+    pub async fn await_routing_of(
+        &self,
+        topic: &Topic,
+        records: &[&PlainRecord],
+    ) -> Result<(), BrokerError> {
+        let mut ids = BTreeSet::new();
+        if records.iter().all(|it| it.key.is_some()) {
+            ids.extend(
+                records.iter().map(|it| destination(topic).partition_for(it, PartitionId::ZERO)),
+            );
+        } else {
+            ids.extend(
+                topic
+                    .partitions()
+                    .map(|(partition, _)| TopicPartition { topic: topic.id, partition }),
+            );
+        }
+        ids.retain(|id| !lock(&self.shared.prepared).contains(id));
+        in_parallel(ids.into_iter().map(|id| self.await_routing(id))).await.into_iter().collect()
+    }
+
+    #[boxed]
+    pub(super) async fn await_routing(&self, id: TopicPartition) -> Result<(), BrokerError> {
         let local = self.gate.local()?;
         if local.metadata().level() < FeatureLevel::FOURTEEN
             || lock(&self.shared.prepared).contains(&id)

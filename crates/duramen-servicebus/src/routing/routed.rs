@@ -5,13 +5,13 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use duramen_broker::limits::PUBLISH_BATCH_BYTES;
-use duramen_broker::{OutputTopic, PlainRecord, Published, Session};
+use duramen_broker::{OutputTopic, PlainRecord, Published, Queues, Session};
 use duramen_metadata::Topic;
 use duramen_queue::Output;
 use futures::future::join_all;
 
 use crate::client::transactions::unsupported;
-use crate::error::{Condition, Failure};
+use crate::error::{Condition, Failure, persist};
 use crate::limits::ROUTED_BYTES_MAX;
 use crate::work::Work;
 
@@ -85,6 +85,15 @@ impl Routed {
             .collect()
     }
 
+    /// Waits until the queues will apply their rules to these records.
+    pub(crate) async fn await_routing(&self, queues: &Queues) -> Result<(), Failure> {
+        for run in self.records.chunk_by(|one, other| one.0.id == other.0.id) {
+            let records: Vec<_> = run.iter().map(|it| &it.1).collect();
+            persist(|| queues.await_routing_of(&run[0].0, &records)).await?;
+        }
+        Ok(())
+    }
+
     /// Returns the result of each record.
     pub(crate) async fn store(
         self,
@@ -96,6 +105,9 @@ impl Routed {
             Ok(charge) => charge,
             Err(failure) => return vec![Err(failure); self.len()],
         };
+        if let Err(failure) = self.await_routing(client.node.broker.queues()).await {
+            return vec![Err(failure); self.len()];
+        }
         let mut by_topic: BTreeMap<_, (_, Vec<_>, Vec<_>)> = BTreeMap::new();
         for (place, (topic, record)) in self.records.into_iter().enumerate() {
             let (_, places, records) =

@@ -9,7 +9,7 @@ use duramen_broker::{Operation, Resource, Session};
 use duramen_metadata::{Queue, Topic};
 use duramen_queue::keys::{self, SESSIONS};
 use duramen_queue::limits::SESSION_NAME_BYTES_MAX;
-use duramen_types::{FeatureLevel, TopicPartition};
+use duramen_types::FeatureLevel;
 
 use crate::entity::settings::has_keyed_ids;
 use crate::entity::{FORWARD, NAME, SUBSCRIPTIONS, Use, check_status, create, topic_of};
@@ -46,14 +46,6 @@ impl Target {
 
     pub(super) fn is_converted(&self) -> bool {
         self.queue.as_ref().is_some_and(|it| it.settings.contains_key(CONVERTED))
-    }
-
-    pub(super) async fn await_routing(&self, node: &Node) -> Result<(), Failure> {
-        for (partition, _) in self.topic.partitions() {
-            let id = TopicPartition { topic: self.topic.id, partition };
-            persist(|| node.broker.queues().await_routing(id)).await?;
-        }
-        Ok(())
     }
 }
 
