@@ -31,6 +31,8 @@ def create_entities(admin):
 @pytest.mark.timeout(300 * KILLS)
 def test_each_destination_gets_its_records_once_and_in_order(request):
     cluster = start(request, 3)
+    # At its end, the cluster deletes nine replicas for each subscription.
+    request.addfinalizer(lambda: cluster.stop(patience=30 + SUBSCRIPTIONS))
     addresses = [it["servicebus"] for it in cluster.nodes.values()]
     with admin_client(addresses[0]) as admin:
         create_entities(admin)
