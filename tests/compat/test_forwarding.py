@@ -242,6 +242,13 @@ def test_invalid_destination_is_rejected(cluster, end, value, cause):
     assert forward_of(cluster, end) == "none"
 
 
+@pytest.mark.parametrize("rule", ["junk", '{"if":{"sql":["a==(",{}]}}'])
+def test_invalid_rule_is_rejected(cluster, end, rule):
+    with pytest.raises(subprocess.CalledProcessError) as caught:
+        duramen(cluster, f"queue create {end}/subscriptions/s --topic {end} --set label.servicebus.rule.broken={rule}")
+    assert '"broken"' in caught.value.stderr
+
+
 def test_queue_cannot_begin_to_read_its_destination(cluster, admin, name, end):
     admin.create_queue(name, forward_to=end)
     with pytest.raises(subprocess.CalledProcessError) as caught:

@@ -23,6 +23,7 @@ pub(crate) mod permissions;
 mod receive;
 mod request;
 mod resend;
+mod route_changes;
 mod routes;
 mod sessions;
 pub(crate) mod settle;

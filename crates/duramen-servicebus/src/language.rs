@@ -50,6 +50,10 @@ impl RuleLanguage for Language {
         rules.collect()
     }
 
+    fn check(&self, rule: &Rule) -> Result<(), String> {
+        crate::rules::check(&rule.text)
+    }
+
     fn select(&self, topic: &Topic, candidate: &Candidate<'_>, work: &mut usize) -> Selected {
         let Candidate { queue, record, append_time, .. } = *candidate;
         if recipients::is_marked(record) {

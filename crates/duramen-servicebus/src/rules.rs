@@ -111,6 +111,12 @@ impl Rules {
     }
 }
 
+/// Checks the label of a rule.
+pub(crate) fn check(text: &str) -> Result<(), String> {
+    let rule = serde_json::from_str(text).map_err(|error| error.to_string())?;
+    Program::of("", &rule).map(drop)
+}
+
 /// Returns the number of a rule's tokens and compared properties.
 fn count_parts(rule: &Rule) -> usize {
     let tokens = |sql: &Sql| tokens::split(&sql.0).map_or(0, |all| all.len());

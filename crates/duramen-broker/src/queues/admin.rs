@@ -368,9 +368,7 @@ impl Queues {
             return Err(BrokerError::invalid("queue", "is in memory, and can use no topic"));
         }
         authorize_definition(local, caller, queue)?;
-        if let Some(topic) = &policy.forward {
-            self.check_forwarding(caller, before, queue, edit, topic).await?;
-        }
+        self.check_routes(caller, before, queue, edit).await?;
         labels::authorize_routes(local, caller, before, queue)?;
         labels::servicebus::authorize_diversion(local, caller, before, queue)?;
         labels::check_owners(local, caller, before, queue, &edit.set)?;
@@ -389,51 +387,6 @@ impl Queues {
             }
         }
         Ok(policy)
-    }
-
-    /// Authorizes a change that can forward other records than before, and checks a new topic. A backup
-    /// may lack that topic, and rules can end a cycle.
-    async fn check_forwarding(
-        &self,
-        caller: &Caller,
-        before: &Queue,
-        queue: &Queue,
-        edit: &QueueEdit,
-        topic: &str,
-    ) -> Result<(), BrokerError> {
-        let local = self.gate.local()?;
-        let rules_of = |queue| {
-            self.rules.as_ref().filter(|it| it.has_rules(queue)).map(|it| it.rules_of(queue))
-        };
-        let rules = rules_of(queue);
-        let widens_rules = match (rules_of(before), &rules) {
-            (old, Some(new)) => {
-                new.iter().any(|rule| old.as_ref().is_none_or(|it| !it.contains(rule)))
-            }
-            (old, None) => old.is_some(),
-        };
-        let differs =
-            |key: &keys::Key<String>| key.text(&before.settings) != key.text(&queue.settings);
-        if widens_rules
-            || !edit.topics.is_empty()
-            || [keys::FORWARD, keys::FILTER].iter().any(differs)
-        {
-            owners::authorize_forwarding(local, caller, queue)?;
-        }
-        let is_restoring =
-            |id: &_| local.metadata().state().topic_by_id(*id).is_some_and(|it| it.is_restoring());
-        if queue.topics.keys().all(is_restoring) {
-            return Ok(());
-        }
-        let mut makes_cycle = edit.topics.iter().any(|(name, weight)| name == topic && *weight > 0);
-        if edit.set.contains_key(keys::FORWARD.name()) {
-            let topic = self.gate.open_topic(caller, Operation::Write, topic).await?;
-            makes_cycle = queue.topics.contains_key(&topic.id);
-        }
-        if makes_cycle && rules.is_none() {
-            return Err(BrokerError::invalid(keys::FORWARD.name(), "the queue reads this topic"));
-        }
-        Ok(())
     }
 
     /// Commits the command of an edit, and waits for the leaders of the queue's partitions.

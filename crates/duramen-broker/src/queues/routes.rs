@@ -41,6 +41,12 @@ pub trait RuleLanguage: std::fmt::Debug + Send + Sync {
     /// Returns these rules, ordered by name.
     fn rules_of(&self, queue: &Queue) -> Vec<Rule>;
 
+    /// Checks a new rule.
+    ///
+    /// # Errors
+    /// What is wrong with it.
+    fn check(&self, rule: &Rule) -> Result<(), String>;
+
     /// See [`Routes::select`].
     fn select(&self, topic: &Topic, candidate: &Candidate<'_>, work: &mut usize) -> Selected;
 
