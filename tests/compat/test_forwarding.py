@@ -249,6 +249,12 @@ def test_invalid_rule_is_rejected(cluster, end, rule):
     assert '"broken"' in caught.value.stderr
 
 
+def test_doctor_reports_a_disabled_destination(cluster, admin, name, end):
+    admin.create_queue(name, forward_to=end)
+    admin.update_queue(admin.get_queue(end), status="SendDisabled")
+    wait_for(lambda: f"{name}: forward={end}: the destination is disabled" in run(cluster, "doctor --json", check=False))
+
+
 def test_queue_cannot_begin_to_read_its_destination(cluster, admin, name, end):
     admin.create_queue(name, forward_to=end)
     with pytest.raises(subprocess.CalledProcessError) as caught:

@@ -25,7 +25,7 @@ pub const TEMPORARY: &str = "label.amqp.temporary";
 pub const DELETING: &str = "label.amqp.deleting";
 
 /// Of a topic: the queue for which it was created, and with which it is deleted.
-pub const CREATED_FOR: &str = "label.created-for-queue";
+pub(crate) const CREATED_FOR: &str = "label.created-for-queue";
 
 /// Of a queue: the full name of its Pub/Sub dead-letter topic, which may be deleted and created again.
 pub const DEAD_TOPIC_PATH: &str = "label.pubsub.dead.topic";

@@ -50,7 +50,7 @@ pub(crate) fn entity_of(path: &str) -> &str {
 /// Fails if the status forbids `Send` or `Receive`.
 pub(crate) fn check_status(settings: &Settings, act: &str) -> Result<(), Failure> {
     match settings.get(STATUS) {
-        Some(status) if status.strip_prefix(act).unwrap_or(status) == "Disabled" => {
+        Some(status) if duramen_broker::labels::servicebus::forbids(status, act) => {
             Err(Condition::Disabled.because(format!("the entity has the status {status}")))
         }
         _ => Ok(()),

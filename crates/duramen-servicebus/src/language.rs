@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use duramen_broker::labels::CREATED_FOR;
+use duramen_broker::labels::servicebus::entity_settings;
 use duramen_broker::{Readdress, RuleLanguage};
 use duramen_env::Env;
 use duramen_metadata::{Queue, State, Topic};
@@ -10,7 +10,7 @@ use duramen_queue::{Candidate, Rule, Selected, headers, keys};
 use duramen_types::Timestamp;
 
 use crate::entity::settings::has_keyed_ids;
-use crate::entity::{DEAD_LETTERS, NAME, SUBSCRIPTIONS, check_status, topic_ttl_ms};
+use crate::entity::{DEAD_LETTERS, NAME, SUBSCRIPTIONS, topic_ttl_ms};
 use crate::message::{Message, recipients};
 use crate::rules::evaluate::Sources;
 use crate::rules::{Cache, apply, format};
@@ -76,17 +76,12 @@ impl RuleLanguage for Language {
         selected
     }
 
-    fn open(&self, state: &State, topic: &Topic) -> Result<Readdress, String> {
-        let queue = state.queues().get(topic.settings.get(CREATED_FOR).unwrap_or(&topic.name));
-        let queue = queue.filter(|it| it.topics.contains_key(&topic.id));
-        let settings = queue.map_or(&topic.settings, |it| &it.settings);
-        if check_status(settings, "Send").and(check_status(&topic.settings, "Send")).is_err() {
-            return Err("the destination is disabled".to_owned());
-        }
+    fn open(&self, state: &State, topic: &Topic) -> Readdress {
+        let settings = entity_settings(state, topic);
         let is_topic = topic.settings.contains_key(NAME);
         let has_keyed_ids = has_keyed_ids(if is_topic { &topic.settings } else { settings });
         let ttl_ms = topic_ttl_ms(topic);
-        Ok(Box::new(move |record| {
+        Box::new(move |record| {
             recipients::unmark(record);
             headers::limit_ttl(record, ttl_ms);
             if has_keyed_ids
@@ -95,7 +90,7 @@ impl RuleLanguage for Language {
                 let message = Message::as_sent(record);
                 message.change_record(&message.with_keyed_id(has_keyed_ids), record);
             }
-        }))
+        })
     }
 }
 

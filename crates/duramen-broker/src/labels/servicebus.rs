@@ -8,7 +8,7 @@ use duramen_env::planted::{Planted, is_planted};
 pub use duramen_metadata::aliases::{
     CONVERTED, DEAD_LETTERS, FORWARD, RULE, SUBSCRIPTIONS, name_of, topic_of,
 };
-use duramen_metadata::{DEAD_TOPIC, Queue, QueueChange, Settings, State, dead_topic};
+use duramen_metadata::{DEAD_TOPIC, Queue, QueueChange, Settings, State, Topic, dead_topic};
 use duramen_types::label;
 use serde_json::Value;
 
@@ -135,6 +135,24 @@ pub(crate) fn authorize_diversion(
         return Ok(());
     }
     local.guard.authorize_quietly(caller, Operation::AlterConfigs, Resource::Topic(&topic.name))
+}
+
+/// Whether the status of an entity forbids `Send` or `Receive`.
+pub fn forbids(status: &str, act: &str) -> bool {
+    status.strip_prefix(act).unwrap_or(status) == "Disabled"
+}
+
+/// Returns the settings of the queue that gets the sends to a topic, or else the topic's own.
+pub fn entity_settings<'a>(state: &'a State, topic: &'a Topic) -> &'a Settings {
+    let queue = state.queues().get(topic.settings.get(CREATED_FOR).unwrap_or(&topic.name));
+    queue.filter(|it| it.topics.contains_key(&topic.id)).map_or(&topic.settings, |it| &it.settings)
+}
+
+pub(crate) fn is_disabled(state: &State, topic: &Topic) -> bool {
+    [entity_settings(state, topic), &topic.settings]
+        .iter()
+        .filter_map(|it| it.get(STATUS))
+        .any(|it| forbids(it, "Send"))
 }
 
 /// Whether a queue forwards by a label that may not write to the topic.

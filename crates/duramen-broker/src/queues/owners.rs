@@ -100,6 +100,9 @@ pub(super) fn forward_topic(
     {
         return Err("the queue of that topic does not exist".to_owned());
     }
+    if servicebus::is_disabled(&state, topic) {
+        return Err("the destination is disabled".to_owned());
+    }
     Ok(Arc::clone(topic))
 }
 

@@ -51,10 +51,7 @@ pub trait RuleLanguage: std::fmt::Debug + Send + Sync {
     fn select(&self, topic: &Topic, candidate: &Candidate<'_>, work: &mut usize) -> Selected;
 
     /// Prepares to forward to a topic.
-    ///
-    /// # Errors
-    /// The reason why it accepts no messages.
-    fn open(&self, state: &State, topic: &Topic) -> Result<Readdress, String>;
+    fn open(&self, state: &State, topic: &Topic) -> Readdress;
 }
 
 impl Queues {
@@ -163,7 +160,7 @@ impl Routes for View {
             bytes_max: topic.config().max_message_bytes as usize,
             is_compacted: topic.compaction().is_some(),
             readdress: match &self.queues.rules {
-                Some(language) => language.open(&self.local.metadata().state(), &topic)?,
+                Some(language) => language.open(&self.local.metadata().state(), &topic),
                 None => Box::new(|_| {}),
             },
         })

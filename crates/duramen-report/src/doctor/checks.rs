@@ -288,7 +288,7 @@ pub(super) const FORWARDING_HELD: Check = Check {
     severity: Severity::Warning,
     name: "forwarding-held",
     problem: "queues cannot forward, so they keep their messages",
-    advice: "create the topic, grant the permission, or set the value again as a user who has it: \
+    advice: "create or enable the topic, grant the permission, or set the value again as a user who has it: \
              duramen queue alter QUEUE --set forward=TOPIC",
 };
 
