@@ -180,7 +180,7 @@ impl Explanation {
     pub(crate) fn ended(end: End) -> Self {
         let text = match end {
             End::Done => "a worker finished the message",
-            End::Filtered => "the record does not match the queue's filter",
+            End::Filtered => "the record does not match the queue's filter or rules",
             End::Duplicate => "an earlier message within dedup.window has the same message-id",
             End::Expired => "the message's time to live ended before its delivery",
             End::Trimmed => "the record was deleted from the topic, and the message is not open",
@@ -188,7 +188,7 @@ impl Explanation {
                 "the message was dropped as a dead letter, or from a queue that was too long"
             }
             End::Canceled => "the message was canceled",
-            End::Moved => "the dead letter was moved to another topic",
+            End::Moved => "the message was forwarded or moved to another topic",
         };
         Self::new(Reason::Ended(Some(end)), text)
     }
