@@ -273,9 +273,9 @@ proptest! {
     }
 }
 
-fn routing() -> Box<crate::format::Routing> {
+fn routing() -> Box<format::Routing> {
     let rule = Rule { name: "n".to_owned(), text: "t".to_owned(), has_action: true };
-    Box::new(crate::format::Routing {
+    Box::new(format::Routing {
         rules_from: Some(at(1)),
         rules: vec![(rule, at(2)..at(3))],
         forward_from: Some(at(4)),
