@@ -3,6 +3,7 @@
 # pytest finds the imported tests and fixtures by their names.
 # ruff: noqa: F401, F811
 
+import json
 from types import SimpleNamespace
 
 import amqp1
@@ -12,7 +13,7 @@ from azure.core.exceptions import HttpResponseError
 from old_data.later_state import bus_address
 from old_data.nodes import ADMIN, Nodes
 from old_data.tiered_state import TIER
-from secured import PROGRAM
+from secured import PROGRAM, wait_for
 from servicebus_helpers import without_client_pauses
 from signing import run
 from test_old_data import unpack
@@ -54,6 +55,17 @@ def cluster(tmp_path_factory):
         nodes.run(f"user key create admin --out token {ADMIN}")
         node = {"pid": nodes.processes[1].pid, "amqp": nodes.address("amqp"), "servicebus": bus_address(nodes)}
         yield SimpleNamespace(nodes={1: node}, grpc=nodes.address("grpc"), ready={"ca": str(home / "certs/ca.pem"), "token_file": home / "token"})
+
+
+@pytest.fixture(scope="module")
+def local_queue(cluster):
+    """A wait for another node must not count as a stall of the capped one."""
+    for name in (f"local-{it}" for it in range(30)):
+        run(cluster, f"topic create {name} --partitions 1 --replicas 1")
+        run(cluster, f"queue create {name}")
+        if wait_for(lambda: json.loads(run(cluster, f"topic describe {name} --json"))["partitions"][0]["leader"]) == 1:
+            return name
+    raise AssertionError("node 1 gets no replica")
 
 
 @pytest.fixture

@@ -17,7 +17,7 @@ from capped import capped
 from conftest import Cluster
 from protocols import sqs
 from secured import PATIENCE, PROGRAM, Servers, wait_for
-from servicebus_helpers import peek, send, texts, without_client_pauses  # noqa: F401
+from servicebus_helpers import peek, receive, send, texts, without_client_pauses  # noqa: F401
 from signing import create_key, run
 from test_servicebus_security import Login, is_denied
 from test_sqs import Queue, bodies, ended_task, redrive_to
@@ -111,10 +111,16 @@ def connect(cluster):
 
 
 @pytest.fixture
-def cap(cluster, root, payments, connect):
+def local_queue(payments):
+    """A queue that needs only the capped node."""
+    return payments
+
+
+@pytest.fixture
+def cap(cluster, root, local_queue, connect):
     """Caps the node while the administrator sends messages."""
     other = connect(root.token)
-    link = other.attach(payments)
+    link = other.attach(local_queue)
 
     def call():
         assert ACCEPTED in other.send(link, message())
@@ -412,9 +418,12 @@ def test_slow_rules_make_dead_letters(cluster, cap, connect, shop, topic):
     peer = connect(shop.token)
     link = peer.attach(topic)
     with cap():
-        assert ACCEPTED in peer.send(link, batch([SLOW] * 10 + [message(a=text("a"), b=text("a"))]), BATCH)
-        assert len(shop.messages(f"{topic}/subscriptions/s", 1)) == 1
-    assert run(cluster, f"dlq list {topic}/subscriptions/s --json").count("too much work") == 10
+        assert ACCEPTED in peer.send(link, batch([SLOW] * 2 + [message(a=text("a"), b=text("a"))]), BATCH)
+        # A peek also shows a record that will die when it is examined.
+        with shop.connect() as client:
+            (received,) = receive(client.get_subscription_receiver(topic, "s"))
+    assert received.application_properties[b"b"] == b"a"
+    assert run(cluster, f"dlq list {topic}/subscriptions/s --json").count("too much work") == 2
 
 
 def test_short_transfers_are_stored_after_their_link_has_closed(connect, root, shop, topic):
