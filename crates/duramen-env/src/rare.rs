@@ -21,7 +21,7 @@ macro_rules! branches {
 branches! {
     /// The pool closes a file to stay within its limit.
     PoolClosesFile,
-    /// A leader holds a commit back because many replicas are awake.
+    /// A leader finds that many replicas of its node are awake.
     NodeIsCrowded,
     /// A small entry waits because many are in flight.
     NodeIsBusy,

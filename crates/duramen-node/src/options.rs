@@ -42,7 +42,7 @@ pub struct NodeOptions {
     pub balance_bytes_per_second: u64,
     /// The memory that the node may use.
     pub memory: MemoryBudget,
-    /// Shrinks the shares of that memory, and the thresholds at which the node changes its ways.
+    /// Shrinks the shares of that memory, and the thresholds at which the node paces its work.
     pub scale: Scale,
     /// Number of files that the process may open.
     pub files_max: usize,

@@ -43,7 +43,7 @@ pub(crate) struct Round<'a> {
     pub(crate) draft: Draft,
     /// See [`Partition::cold_end`].
     pub(crate) cold_end: Offset,
-    /// Whether the current queue has missed a record that is being loaded from the tier.
+    /// Whether the current queue must retry soon: it waits for the tier, for room, or for paused rules.
     pub(crate) awaits_tier: bool,
     /// The last record that the current queue has missed in its step.
     pub(crate) missed: Option<Offset>,

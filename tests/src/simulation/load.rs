@@ -6,7 +6,7 @@ use duramen_types::FeatureLevel;
 
 use super::fault::FaultKind;
 
-/// The work of some clients. A run has several loads, each with its own topics and checks.
+/// The work of some clients. A run has one or more loads. Most have their own topics and checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Load {
     /// The SDK writes and reads many small records, also in a group.
@@ -123,7 +123,7 @@ impl Load {
 /// The parts of a plan that are given. The seed draws the rest.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Preset {
-    /// The loads, or none to draw them. Given loads meet all kinds of faults.
+    /// The loads, or none to draw them. Given loads meet the faults that apply to them.
     pub loads: BTreeSet<Load>,
     /// The kinds of faults.
     pub faults: Option<Vec<FaultKind>>,

@@ -48,7 +48,7 @@ pub struct RunFigures {
     pub leaders: u64,
     /// Number of truncations requested by Raft.
     pub truncations: u64,
-    /// How often each event happened in a changing group, or in transactions.
+    /// How often each counted event of the loads and checks happened.
     pub group: BTreeMap<String, u64>,
     /// How often each rare branch of the product was taken.
     pub branches: BTreeMap<String, u64>,

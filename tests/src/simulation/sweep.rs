@@ -25,7 +25,7 @@ const SHOW_EVERY: u64 = 25;
 /// So many seeds without a preset must reach every rare branch, fault and rare check.
 const SEEDS_FOR_ALL_BRANCHES: u64 = 300;
 
-/// The counters of the checks that most seeds have nothing for.
+/// The counters of the checks that only some seeds run.
 const RARE_CHECKS: [&str; 3] = ["diagnoses", "saved_commits", "saved_records"];
 
 /// Options for running many seeds.

@@ -63,7 +63,8 @@ impl Links {
         }
     }
 
-    /// Limits the memory for unanswered requests to all nodes.
+    /// Limits the memory for the partitions' unanswered requests to all nodes. Each link for the metadata
+    /// has its own window.
     pub(crate) fn set_memory(&self, bytes: usize) {
         self.bytes_max.store(bytes, Ordering::Relaxed);
         self.divide_memory(&self.lock());

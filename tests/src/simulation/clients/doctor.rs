@@ -68,7 +68,7 @@ pub(super) async fn run(world: Rc<World>) {
     }
 }
 
-/// Returns the names of the checks that fail.
+/// Returns the names of the failed checks, without notes and unrelated ones.
 async fn ask(world: &World) -> Result<Vec<String>, SimError> {
     let context = Context {
         env: env(world, 610),

@@ -1,4 +1,4 @@
-//! Small calls of each kind around a sickness, whose successes count as progress.
+//! Writes, replays, commits and creates topics around a sickness. Each success counts as progress.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;

@@ -1,4 +1,4 @@
-//! Faults that leave a node running, but slow or half deaf.
+//! Faults that leave a node running, but slow or unreachable.
 
 use std::rc::Rc;
 use std::time::Duration;
