@@ -66,7 +66,7 @@ impl Costs {
         if !world.plan.has(Load::Bulk) {
             return;
         }
-        let sickness = world.plan.sickness.filter(|it| !it.is_epidemic);
+        let sickness = world.plan.sickness.filter(|it| !it.may_hit_majority);
         let sick = sickness.zip(world.sick_for());
         if sick.is_some() || world.phase.get() == Phase::Reading {
             self.check_logs(world, nodes);

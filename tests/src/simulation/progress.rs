@@ -39,7 +39,7 @@ impl Progress {
 /// Must be called regularly.
 pub(super) fn check(world: &World) {
     let Some(sickness) = world.plan.sickness else { return };
-    if sickness.is_epidemic || world.sick_for() < Some(STALL_MAX) {
+    if sickness.may_hit_majority || world.sick_for() < Some(STALL_MAX) {
         return;
     }
     world.progress.is_due.set(true);

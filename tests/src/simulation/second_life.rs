@@ -44,7 +44,7 @@ const COOLING: Duration = Duration::from_secs(12);
 
 /// What is left of the first cluster.
 #[derive(Default)]
-pub(super) struct Legacy {
+pub(super) struct LostCluster {
     /// The bucket at the time of the loss.
     pub(super) objects: BTreeMap<String, Bytes>,
     cluster: Option<ClusterId>,
@@ -56,7 +56,7 @@ pub(super) struct Legacy {
 struct Restored<'a> {
     world: &'a World,
     client: &'a Client,
-    legacy: Legacy,
+    legacy: LostCluster,
     timeline: Timeline,
     saved: Vec<SavedRange>,
     /// The catalog was written within this time.
@@ -69,7 +69,7 @@ fn topics(plan: &Plan) -> impl Iterator<Item = &TopicPlan> {
 }
 
 /// Reads the first cluster for the last time, if there is anything to compare.
-pub(super) async fn take_stock(world: &World, client: &Client) -> Result<(), String> {
+pub(super) async fn read_first_cluster(world: &World, client: &Client) -> Result<(), String> {
     world.legacy.borrow_mut().cluster = Some(client.cluster_id());
     if world.plan.lost_at.is_some() || world.plan.serves_kafka() {
         for topic in topics(&world.plan) {
@@ -125,7 +125,7 @@ pub(super) fn run(
         sim.bounce(node.name.as_str());
     }
     let wants_power_cut = Rc::new(Cell::new(false));
-    sim.client("heir", inherit(Rc::clone(world), store, Rc::clone(&wants_power_cut)));
+    sim.client("heir", restore_and_check(Rc::clone(world), store, Rc::clone(&wants_power_cut)));
     let rng = Rng::new(world.plan.seed, 800);
     while !step(sim)? && !world.is_violated() {
         world.set_outside(sim.elapsed());
@@ -143,7 +143,7 @@ pub(super) fn run(
     Ok(())
 }
 
-async fn inherit(
+async fn restore_and_check(
     world: Rc<World>,
     store: SimStore,
     wants_power_cut: Rc<Cell<bool>>,

@@ -23,7 +23,7 @@ use super::group_book::GroupBook;
 use super::load::Load;
 use super::plan::Plan;
 use super::progress::Progress;
-use super::second_life::{Event, Legacy, Timeline};
+use super::second_life::{Event, LostCluster, Timeline};
 use super::security::Processes;
 use super::wires::Wires;
 use super::witness::Witness;
@@ -121,7 +121,7 @@ pub(super) struct World {
     pub(super) wires: Wires,
     pub(super) processes: Processes,
     pub(super) progress: Progress,
-    pub(super) legacy: RefCell<Legacy>,
+    pub(super) legacy: RefCell<LostCluster>,
     pub(super) timeline: RefCell<Timeline>,
     /// The topics whose deletion was acknowledged.
     pub(super) deleted: RefCell<Vec<TopicId>>,

@@ -55,10 +55,10 @@ pub(super) async fn run(world: Rc<World>) {
         _ => None,
     };
     let is_told = match &findings {
-        Ok(checks) if sickness.is_epidemic => !checks.is_empty() || world.sick_for().is_none(),
+        Ok(checks) if sickness.may_hit_majority => !checks.is_empty() || world.sick_for().is_none(),
         Ok(checks) => checks.iter().any(|check| cause.is_none_or(|cause| cause == check)),
         // An error also tells the operator that something is wrong.
-        Err(_) => sickness.is_epidemic,
+        Err(_) => sickness.may_hit_majority,
     };
     if !is_told {
         world.violated(format!(

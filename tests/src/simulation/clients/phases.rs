@@ -45,7 +45,7 @@ pub(super) async fn run(world: Rc<World>) {
         }
     }
     read_all(&world, &client).await;
-    if let Err(error) = Box::pin(second_life::take_stock(&world, &client)).await {
+    if let Err(error) = Box::pin(second_life::read_first_cluster(&world, &client)).await {
         world.violated(error);
     }
 }

@@ -33,7 +33,7 @@ const EVENTS: [&str; 11] = [
     "output",
     "renew",
     "set state",
-    "inherit state",
+    "restore_and_check state",
     "close",
     "vanish",
     "lose lock",
@@ -213,7 +213,7 @@ impl Clients<'_> {
         let state = peer.state(&management).await?.as_deref().map(tick_in);
         self.record(|it| it.read(owner, began, state));
         if let Some(state) = state {
-            self.saw("inherit state", (owner, state));
+            self.saw("restore_and_check state", (owner, state));
         }
         Ok(Held { owner, receiver, management, forwarding })
     }

@@ -58,7 +58,7 @@ impl Injector {
             FaultKind::HungDisk => self.hang_disk(sim, episode),
             FaultKind::StoreDown => self.take_store_down(sim, episode),
             FaultKind::StoreThrottled => self.throttle_store(sim, episode),
-            FaultKind::WrongStore => self.mistake_store(sim, episode),
+            FaultKind::WrongStore => self.use_wrong_store(sim, episode),
             FaultKind::CatalogDenied => self.deny_catalogs(sim, episode),
         }
     }

@@ -37,7 +37,7 @@ impl Injector {
         self.began(sim, Episode { lasts, ..episode }, &[], Undo::CatalogDenial);
     }
 
-    pub(super) fn mistake_store(&mut self, sim: &mut Sim<'_>, mut episode: Episode) {
+    pub(super) fn use_wrong_store(&mut self, sim: &mut Sim<'_>, mut episode: Episode) {
         let mut hit: Vec<Rc<Node>> = self.target(60).into_iter().collect();
         if self.world.sick_for().is_none() && self.has_lasting_object() && self.rng.percent(70) {
             hit.clone_from(&self.nodes);

@@ -54,7 +54,7 @@ pub(crate) struct Sickness {
     /// When all earlier faults end.
     pub(crate) calm_at: Duration,
     /// Whether it may affect a majority. Clients then need not make progress.
-    pub(crate) is_epidemic: bool,
+    pub(crate) may_hit_majority: bool,
 }
 
 impl Plan {
@@ -196,9 +196,9 @@ impl Plan {
             self.episodes.iter_mut().for_each(|episode| episode.at += CALM_FOR + SICK_FOR);
         }
         let episode = Episode { at: calm_at + CALM_FOR, lasts: SICK_FOR, kind };
-        let is_epidemic = rng.percent(15);
-        self.episodes.extend(std::iter::repeat_n(episode, if is_epidemic { 4 } else { 1 }));
-        self.sickness = Some(Sickness { episode, calm_at, is_epidemic });
+        let may_hit_majority = rng.percent(15);
+        self.episodes.extend(std::iter::repeat_n(episode, if may_hit_majority { 4 } else { 1 }));
+        self.sickness = Some(Sickness { episode, calm_at, may_hit_majority });
         self.faults_for += CALM_FOR + SICK_FOR;
     }
 

@@ -41,7 +41,7 @@ fn no_plan_destroys_two_disks_or_disturbs_a_sickness() {
         let of = |kind| plan.episodes.iter().filter(|one| one.kind == kind).count();
         assert!(of(FaultKind::Wipe) + of(FaultKind::BitFlip) <= 1);
         assert!(of(FaultKind::Join) <= 1);
-        if let Some(Sickness { episode, calm_at, is_epidemic: false }) = plan.sickness {
+        if let Some(Sickness { episode, calm_at, may_hit_majority: false }) = plan.sickness {
             let time = calm_at..episode.at + episode.lasts;
             assert_eq!(plan.episodes.iter().filter(|it| time.contains(&it.at)).count(), 1);
         }
