@@ -27,7 +27,7 @@ async fn node_and_other_clients_do_not_notice_hostile_clients_of_kafka() {
 
 async fn attack(kafka: bool) {
     let time = Duration::from_secs(size("DURAMEN_HOSTILE_SECONDS", 5));
-    let seed = size("DURAMEN_SEED", 1);
+    let seed = size("DURAMEN_FROM", 1);
     let (idle, slow) = if kafka { (100, 6) } else { (0, 0) };
     let options =
         HostileOptions { time, seed, clients: 4, nodes: 1, only: String::new(), kafka, idle, slow };

@@ -9,7 +9,7 @@ use crate::program;
 #[ignore = "long"]
 async fn growing_cluster_loses_no_records_and_no_groups() {
     let rounds = size("DURAMEN_LIFE_ROUNDS", 4);
-    let options = LifeOptions { program: program(), rounds, seed: size("DURAMEN_SEED", 1) };
+    let options = LifeOptions { program: program(), rounds, seed: size("DURAMEN_FROM", 1) };
     let (figures, findings) = run(&options).await.unwrap();
     say(format_args!("life of a cluster: {}", figures.to_line()));
     assert!(findings.is_empty(), "{findings:?}");
