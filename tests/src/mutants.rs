@@ -166,7 +166,7 @@ pub fn parse_bug(name: &str) -> Result<Planted, String> {
 /// Runs the detector for every bug.
 ///
 /// # Errors
-/// A detector cannot be started.
+/// A detector cannot be started, or ends without a verdict.
 pub fn run(size: &Size) -> std::io::Result<(Figures, Vec<Finding>)> {
     let mut figures = Figures::default();
     let mut findings = Vec::new();
@@ -213,7 +213,7 @@ fn search(bug: Planted, size: &Size, findings: &mut Vec<Finding>) -> std::io::Re
                 continue;
             }
             let output = detect(Detector::of(bug), seed, Some(bug))?;
-            if output.status.success() {
+            if !has_found(&output)? {
                 continue;
             }
             if let Some(finding) = run_without_bug(Detector::of(bug), seed)? {
@@ -275,9 +275,41 @@ fn detect(detector: Detector, seed: u64, bug: Option<Planted>) -> std::io::Resul
     command.output()
 }
 
+/// Fails if a detector has ended for another reason, such as a build without the bugs.
+fn has_found(output: &Output) -> std::io::Result<bool> {
+    if output.status.success() {
+        return Ok(false);
+    }
+    if is_failure(&String::from_utf8_lossy(&output.stderr)) {
+        return Ok(true);
+    }
+    Err(std::io::Error::other(format!(
+        "a detector ended with {}: {}",
+        output.status,
+        symptom(output)
+    )))
+}
+
+fn is_failure(text: &str) -> bool {
+    text.contains("FAILED") || text.contains("panicked")
+}
+
 /// Returns the first line that describes a failure.
 fn symptom(output: &Output) -> String {
     let text = String::from_utf8_lossy(&output.stderr);
-    let line = text.lines().find(|line| line.contains("FAILED") || line.contains("panicked"));
+    let line = text.lines().find(|line| is_failure(line));
     line.or_else(|| text.lines().last()).unwrap_or("no output").chars().take(300).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn detector_that_cannot_run_finds_nothing() {
+        let verdict =
+            |script| has_found(&Command::new("sh").args(["-c", script]).output().unwrap()).ok();
+        let scripts = ["true", "echo FAILED >&2; exit 1", "echo no deliberate bugs >&2; exit 2"];
+        assert_eq!(scripts.map(verdict), [Some(false), Some(true), None]);
+    }
 }
