@@ -141,6 +141,8 @@ async fn run_one(sweep: &Sweep, seed: u64) -> Result<(Outcome, u64), String> {
 impl Sum {
     fn add(&mut self, sweep: &Sweep, seed: u64, ran: Result<(Outcome, u64), String>) {
         self.run += 1;
+        // Only a sweep checks the effect of a plan.
+        let passes_alone = ran.as_ref().is_ok_and(|(outcome, _)| outcome.findings.is_empty());
         let problems = match ran {
             Ok((outcome, cpu_ms)) => self.add_outcome(sweep, outcome, cpu_ms),
             Err(said) => vec![said],
@@ -151,7 +153,7 @@ impl Sum {
         }
         let finding = Finding {
             what: format!("seed {seed}: {}", problems.join("; ")),
-            repeat: sweep.trace(seed),
+            repeat: if passes_alone { sweep.repeat(1, seed) } else { sweep.trace(seed) },
         };
         // The output of a passing test must not look like a failure.
         if !cfg!(test) {
@@ -166,7 +168,10 @@ impl Sum {
         for kind in required {
             if self.faults.of(*kind).effective == 0 {
                 self.findings.push(Finding {
-                    what: format!("the fault {} had no effect in any seed", kind.name()),
+                    what: format!(
+                        "the fault {} had no effect in any seed; not every seed can have it",
+                        kind.name()
+                    ),
                     repeat: sweep.repeat(sweep.seeds, sweep.from),
                 });
             }
@@ -278,6 +283,21 @@ mod tests {
             sum.require_faults(&options);
             assert_eq!(sum.findings.len(), findings);
         }
+    }
+
+    #[test]
+    fn seed_without_effect_is_repeated_as_a_sweep() {
+        let options = Sweep {
+            program: PathBuf::new(),
+            seeds: 9,
+            from: 1,
+            preset: Preset::default(),
+            jobs: 1,
+            stop: false,
+        };
+        let mut sum = Sum::default();
+        sum.add(&options, 2, Ok((Outcome { seed: 2, ..Outcome::default() }, 0)));
+        assert_eq!(sum.findings[0].repeat, options.repeat(1, 2));
     }
 
     #[test]
