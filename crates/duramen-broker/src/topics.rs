@@ -133,6 +133,26 @@ impl Topics {
     pub async fn register_topic(
         &self,
         session: &Session,
+        request: TopicRequest,
+        validate_only: bool,
+    ) -> Result<(TopicDescription, MetadataIndex), BrokerError> {
+        let local = self.gate.local()?;
+        let is_taken = local.metadata().state().topic(&request.name).is_some();
+        if is_taken && session.allows(Operation::Create, Resource::Topic(&request.name)) {
+            try_catch_up(local).await;
+        }
+        self.register_further_topic(session, request, validate_only).await
+    }
+
+    /// Like [`Self::register_topic`], after that has found another name of the same request taken. This node
+    /// has then caught up, so it answers from its copy of the metadata.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    #[boxed]
+    pub async fn register_further_topic(
+        &self,
+        session: &Session,
         mut request: TopicRequest,
         validate_only: bool,
     ) -> Result<(TopicDescription, MetadataIndex), BrokerError> {
@@ -145,9 +165,7 @@ impl Topics {
             &request.settings,
         )?;
         self.check_tier(&request.settings)?;
-        if local.metadata().state().topic(&name).is_some() {
-            try_catch_up(local).await;
-        }
+
         let command = {
             let state = local.metadata().state();
             request.avoid = local.nodes_to_avoid(&state);

@@ -30,10 +30,12 @@ pub(super) async fn create_topics(
     request: CreateTopicsRequest,
 ) -> CreateTopicsResponse {
     let mut topics = Vec::with_capacity(request.topics.len());
+    let mut has_caught_up = false;
     for topic in request.topics {
         consume_budget().await;
         let name = topic.name.clone();
-        let created = create(context, topic, request.validate_only).await;
+        let created = create(context, topic, request.validate_only, has_caught_up).await;
+        has_caught_up |= matches!(created, Err((code::TOPIC_ALREADY_EXISTS, _)));
         let answer = CreatableTopicResult { name, ..Default::default() };
         topics.push(match created {
             Ok(topic)
@@ -67,6 +69,7 @@ async fn create(
     context: &Context,
     topic: CreatableTopic,
     validate_only: bool,
+    has_caught_up: bool,
 ) -> Result<TopicDescription, Failure> {
     let mut assignments = topic.assignments;
     assignments.sort_by_key(|it| it.partition_index);
@@ -95,8 +98,12 @@ async fn create(
         settings: settings.collect(),
         ..NewTopic::default()
     };
-    let created =
-        context.broker.topics().register_topic(&context.session(), request, validate_only).await;
+    let topics = context.broker.topics();
+    let created = if has_caught_up {
+        topics.register_further_topic(&context.session(), request, validate_only).await
+    } else {
+        topics.register_topic(&context.session(), request, validate_only).await
+    };
     created.map(|(topic, _)| topic).map_err(|error| failure(&error))
 }
 
