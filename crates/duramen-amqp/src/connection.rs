@@ -61,7 +61,16 @@ async fn serve(
     let Some((stream, remote, agreement)) = opened else { return Ok(()) };
     let heartbeat = agreement.heartbeat;
     let client = Arc::new(Client::new(Arc::clone(&node), agreement));
-    let _open = node.usage.open_connection(&client);
+    let _open = node.connections.open(&client);
+    let _holding = node.broker.queues().open_holder(client.owner);
+    // After a failure, the user's next connection tries again.
+    drop(
+        timeout(
+            limits::READY_WAIT,
+            node.broker.queues().resume_delayed(&client.session(), &client.host),
+        )
+        .await,
+    );
     let (input, output) = tokio::io::split(stream);
     let writing = Arc::clone(&client);
     let writer = node.env.tasks.request("amqp-writer", async move {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use amq_protocol::protocol::basic::{AMQPMethod as Basic, Qos};
-use duramen_broker::{Receipt, ReceiveRequest, Session, Source};
-use duramen_queue::Take;
+use duramen_broker::{DeadLetter, PlainRecord, Receipt, ReceiveRequest, Session, Source};
+use duramen_queue::{DeadCause, Take};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -14,6 +14,7 @@ use crate::error::{Code, Failure};
 use crate::format::Content;
 use crate::labels::Declared;
 use crate::limits;
+use crate::message::Message;
 use crate::node::client::Client;
 
 /// Identifies a consumer within its channel. Clients can reuse their tags.
@@ -34,6 +35,21 @@ pub(crate) struct Lease {
     pub(crate) receipt: Receipt,
     /// When the client must have answered.
     pub(crate) deadline: Option<Instant>,
+}
+
+impl Lease {
+    /// Converts the leased record.
+    pub(crate) fn message(&self, record: &PlainRecord) -> Message {
+        Message::from_record(record, self.queue.local_name(), || self.message_id(record))
+    }
+
+    pub(crate) fn dead_letter(&self, record: &PlainRecord, cause: DeadCause) -> DeadLetter {
+        DeadLetter { record: record.clone(), id: self.message_id(record), cause }
+    }
+
+    fn message_id(&self, record: &PlainRecord) -> String {
+        format!("{}/{}/{}", self.topic, self.receipt.partition.partition, record.offset)
+    }
 }
 
 #[derive(Debug)]
@@ -208,7 +224,11 @@ pub(crate) fn ready_messages(
         wait: Duration::ZERO,
         lease: Some(limits::LEASE),
     };
-    ReceiveRequest { partitions: only.map(|source| [source.id].into()), ..take.into() }
+    ReceiveRequest {
+        partitions: only.map(|source| [source.id].into()),
+        is_counted: true,
+        ..take.into()
+    }
 }
 
 #[cfg(test)]

@@ -80,6 +80,10 @@ impl Failure {
         Code::NotFound.because(format_args!("no queue '{name}'"))
     }
 
+    pub(crate) fn in_exclusive_use(queue: &str) -> Self {
+        Code::AccessRefused.because(format_args!("queue '{queue}' in exclusive use"))
+    }
+
     pub(crate) fn no_exchange(name: &str) -> Self {
         Code::NotFound.because(format_args!("no exchange '{name}'"))
     }

@@ -107,7 +107,7 @@ fn has_capability(properties: &FieldTable, name: &str) -> bool {
 async fn wait_until_ready(broker: &Broker) -> Result<(), Failure> {
     let deadline = tokio::time::Instant::now() + limits::READY_WAIT;
     while let Err(reason) = broker.ready() {
-        let is_final = broker.housekeeping().is_stopping() || broker.is_cut_off();
+        let is_final = broker.peers().is_stopping() || broker.is_cut_off();
         if is_final || tokio::time::Instant::now() >= deadline {
             return Err(Code::ConnectionForced.because(reason));
         }

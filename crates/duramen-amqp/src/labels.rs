@@ -12,29 +12,23 @@ use duramen_broker::labels::amqp;
 use duramen_metadata::{Queue, Settings};
 use duramen_queue::keys::{self, One};
 use duramen_topology::names;
-use duramen_types::{NodeId, QueueId, label};
+use duramen_types::{QueueId, label};
 
 use crate::limits;
 
-/// Of an exclusive queue with a topic: the node and the number of its connection.
-pub(crate) const OWNER: &str = "label.amqp.owner";
 pub(crate) const QUEUE_TYPE: &str = "label.amqp.x-queue-type";
-/// Of a [lingering](crate::lingering) queue: when its last consumer left, in milliseconds since 1970.
-pub(crate) const ENDED_AT: &str = "label.amqp.ended-at";
-/// Of a queue with `x-expires`: when it was last used, in milliseconds since 1970.
-pub(crate) const USED_AT: &str = "label.amqp.used-at";
 
 /// The start of these labels. That of an argument continues with its name.
 pub(crate) const PREFIX: &str = "label.amqp.";
 
 pub(crate) use duramen_broker::EXCHANGE_PREFIX;
 pub(crate) use duramen_broker::labels::amqp::{
-    BURIES, CONSUMED, CONSUMER_TIMEOUT, DELIVERY_LIMIT, EXPIRES, MAX_LENGTH, MAX_LENGTH_BYTES,
-    MESSAGE_TTL, OVERFLOW, SINGLE_CONSUMER,
+    BURIES, CONSUMER_TIMEOUT, DEAD_EXCHANGE, DEAD_ROUTING_KEY, DELIVERY_LIMIT, EXPIRES, MAX_LENGTH,
+    MAX_LENGTH_BYTES, MESSAGE_TTL, OVERFLOW, OWNER, SINGLE_CONSUMER, USED_AT,
 };
-pub(crate) use duramen_broker::labels::{DELETING, topic_name};
-pub(crate) use duramen_metadata::{DEAD_EXCHANGE, DEAD_ROUTING_KEY, Holder};
-pub(crate) use duramen_topology::labels::{AUTO_DELETE, CONSUMERS, DURABLE, ID, MAX_PRIORITY};
+pub(crate) use duramen_broker::labels::topic_name;
+pub(crate) use duramen_metadata::Holder;
+pub(crate) use duramen_topology::labels::{AUTO_DELETE, DURABLE, ID, MAX_PRIORITY};
 
 /// Returns the number of topics of a queue with this `x-max-priority` below feature level 9.
 pub(crate) fn levels(priority_max: u8) -> usize {
@@ -79,12 +73,6 @@ impl Declared {
         label::is_set(&self.0.settings, flag)
     }
 
-    /// Whether the queue ends as soon as it has no consumer.
-    pub(crate) fn ends_when_unused(&self) -> bool {
-        let is_cleared = self.has(AUTO_DELETE) && !self.is_set(AUTO_DELETE);
-        self.is_set(CONSUMED) && !is_cleared
-    }
-
     pub(crate) fn has_one_worker(&self) -> bool {
         keys::ACTIVE_WORKERS.is(&self.0.settings, &One)
     }
@@ -110,33 +98,18 @@ impl Declared {
         amqp::is_polled(&self.0.settings)
     }
 
-    pub(crate) fn is_exchange(&self) -> bool {
-        self.name().starts_with(EXCHANGE_PREFIX)
-    }
-
-    /// Whether the deletion of the queue has begun. Its topics are deleted first.
-    pub(crate) fn is_half_deleted(&self) -> bool {
-        let has_begun = self.is_set(DELETING) || self.0.topics.is_empty();
-        self.is_from_amqp() && !self.is_exchange() && self.0.holder.is_none() && has_begun
-    }
-
     /// Whether the queue has ended, and only collects messages for a successor.
     pub(crate) fn is_lingering(&self) -> bool {
-        self.is_from_amqp() && self.has(ENDED_AT) && !self.is_half_deleted()
+        self.0.is_lingering() && !amqp::is_half_deleted(&self.0)
     }
 
     /// Whether AMQP clients see the queue.
     pub(crate) fn is_visible(&self) -> bool {
-        !self.is_exchange() && !self.is_half_deleted() && !self.is_lingering()
+        duramen_broker::is_routable(&self.0)
     }
 
     pub(crate) fn owner(&self) -> Option<Holder> {
-        self.0.holder.or_else(|| self.labelled_owner())
-    }
-
-    fn labelled_owner(&self) -> Option<Holder> {
-        let (node, connection) = self.label(OWNER)?.split_once(' ')?;
-        Some(Holder { node: NodeId::new(node.parse().ok()?), connection: connection.parse().ok()? })
+        self.0.lifetime().holder
     }
 
     /// Returns how many topics of its own the queue may have.
@@ -195,17 +168,6 @@ mod tests {
         let topics =
             std::collections::BTreeSet::from(names.map(|(it, level)| topic_name(it, level)));
         assert_eq!(topics.iter().filter(|name| is_topic_name(name)).count(), names.len());
-    }
-
-    #[test]
-    fn stored_flag_with_the_value_false_deletes_nothing() {
-        let stored = [(AUTO_DELETE, "false"), (CONSUMED, "true"), (DELETING, "no")];
-        let settings = stored.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
-        let queue = Declared(Arc::new(Queue { settings, ..Queue::default() }));
-        assert_eq!(
-            [queue.is_set(AUTO_DELETE), queue.ends_when_unused(), queue.is_set(DELETING)],
-            [false; 3]
-        );
     }
 
     #[test]

@@ -10,12 +10,12 @@
 //!   commands to a task for each `channel`, and `outbox` collects its output.
 //! - `channel` publishes, consumes and runs transactions. `queues`, `exchanges` and `settle` execute
 //!   the other commands, and `management` the requests of the HTTP API.
-//! - `routing` finds the queues of a message and stores the copies, also for rejected and expired
-//!   messages. `meter` paces that work.
-//! - `usage` counts consumers, `sweeper` deletes unused queues, and `removal` confirms every deletion.
+//! - `routing` passes messages to the exchanges of the broker, and gives it their [`Format`].
+//! - `before_finalize` makes the dead letters that queues do not make below feature level 14.
 //! - `node` has the state of the node and of its clients, which these modules share.
 
 mod arguments;
+mod before_finalize;
 mod channel;
 mod connection;
 mod creation;
@@ -30,21 +30,17 @@ mod headers;
 mod intake;
 mod labels;
 mod limits;
-mod lingering;
 mod management;
 mod message;
-mod meter;
 mod node;
 mod outbox;
 mod queues;
 mod readable;
 mod reader;
-mod removal;
 mod routing;
 mod serve;
 mod settle;
-mod sweeper;
-mod usage;
 
 pub use node::AmqpOptions;
+pub use routing::letters::Format;
 pub use serve::serve;

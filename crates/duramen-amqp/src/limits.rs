@@ -56,16 +56,6 @@ pub(crate) const CONSUMERS_MAX: usize = 2_047;
 /// Unacknowledged messages of a channel: the largest prefetch count.
 pub(crate) const UNACKNOWLEDGED_MAX: usize = 65_535;
 
-/// Lookups and bindings that one message may pass. A cluster has fewer bindings.
-pub(crate) const ROUTING_STEPS_MAX: usize = 250_000;
-
-/// Work that counts as one request, and after which other tasks run. The unit is the parsing of one
-/// byte of a table, so a slice takes up to a millisecond.
-pub(crate) const SLICE_WORK: usize = 16 << 10;
-
-/// The work of finding an exchange or a queue by its name.
-pub(crate) const LOOKUP_WORK: usize = 8;
-
 /// For how long a refresh of the metadata proves that a node learns of all new bindings. A stream
 /// of unroutable messages causes one refresh in this time.
 pub(crate) const FRESH_FOR: Duration = Duration::from_secs(1);
@@ -79,10 +69,7 @@ pub(crate) const BATCH_MESSAGES: usize = 1_000;
 /// Copies after which a batch takes no further message.
 pub(crate) const BATCH_COPIES: usize = 1 << 20;
 
-/// Size of the copies of a batch that are being stored, unless a single copy is larger.
-pub(crate) const STORING_BYTES: usize = 8 << 20;
-
-/// Topics that store the copies of a batch at the same time.
+/// Queues that one command calls at the same time.
 pub(crate) const TOPICS_IN_PARALLEL: usize = 32;
 
 /// The weights of a priority queue's topics below feature level 9, from the lowest priority. Each
@@ -104,15 +91,6 @@ pub(crate) const TTL_OF_ZERO_MS: u64 = 100;
 
 /// How often a queue with a dead-letter exchange is searched for expired messages.
 pub(crate) const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
-
-/// How often a node searches for temporary queues that are no longer used.
-pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
-
-/// How long a node must be unreachable or without the metadata until its clients count as gone.
-pub(crate) const NODE_GONE_AFTER: Duration = Duration::from_secs(10);
-
-/// Locks that order the updates of consumer counts. Queues share them.
-pub(crate) const USAGE_LOCKS: usize = 64;
 
 /// How long a call is repeated after temporary errors. An election takes a few seconds.
 pub(crate) const RETRY_TIME: Duration = Duration::from_secs(30);
@@ -151,21 +129,8 @@ pub(crate) const JOIN_WAIT: Duration = Duration::from_secs(5);
 /// The default for the memory of a node's exclusive queues.
 pub(crate) const EXCLUSIVE_BYTES: usize = 256 << 20;
 
-/// How long a node must have seen a queue unused before it expires, unless `x-expires` is shorter.
-/// After an outage, consumers have this long to return.
-pub(crate) const UNUSED_MS: i64 = 60_000;
-
 /// How long the management API waits for the counts of queues.
 pub(crate) const COUNT_WAIT: Duration = Duration::from_secs(5);
 
-/// How long after its last consumer an equal declaration revives an auto-delete queue.
-pub(crate) const REVIVAL_MS: u64 = 2_000;
-
-/// From this age on, an equal declaration replaces such a queue. Until then, a revival may be under way.
-pub(crate) const REPLACEMENT_MS: u64 = 3_000;
-
-/// A message of up to this age may have been on its way to a consumer.
-pub(crate) const IN_FLIGHT_MS: u64 = 500;
-
-/// How long a sweeper must have seen such a queue unused and unchanged. This leaves time for a revival.
-pub(crate) const LINGER_TIME: Duration = Duration::from_millis(2 * REVIVAL_MS);
+/// How often a node looks for clients that have lost their exclusive queue or their virtual host.
+pub(crate) const WATCH_INTERVAL: Duration = Duration::from_secs(1);

@@ -5,14 +5,14 @@ mod running;
 
 use std::sync::{Arc, Mutex};
 
-use duramen_broker::{Broker, QueueEdit, Session, Turns};
+use duramen_broker::{Broker, Session};
 use duramen_env::Env;
 use duramen_env::panics::lock;
-use duramen_metadata::{Settings, Topic};
+use duramen_metadata::Topic;
 use duramen_types::FeatureLevel;
 use tokio::time::{Instant, sleep};
 
-use self::running::{Expirers, Usage};
+use self::running::{Connections, Expirers};
 use crate::error::Failure;
 use crate::labels::{Declared, topic_name};
 use crate::limits;
@@ -35,12 +35,11 @@ pub(crate) struct Node {
     pub(crate) env: Env,
     pub(crate) broker: Arc<Broker>,
     pub(crate) options: AmqpOptions,
-    /// The node's identity. It reads labels and cleans up, and never stores a client's message
+    /// The node's identity. It reads definitions and requeues, and never stores a client's message
     /// while permissions are enforced.
     pub(crate) own: Session,
-    pub(crate) usage: Usage,
+    pub(crate) connections: Connections,
     pub(crate) expirers: Expirers,
-    pub(crate) turns: Turns,
     /// Held while a large file of definitions is decoded and imported.
     pub(crate) large_import: tokio::sync::Mutex<()>,
     refreshed_at: Mutex<Option<Instant>>,
@@ -48,19 +47,13 @@ pub(crate) struct Node {
 
 impl Node {
     pub(crate) fn new(env: &Env, broker: Arc<Broker>, options: AmqpOptions) -> Arc<Self> {
-        let (own, usage, expirers) = (
-            broker.housekeeping().own_session().self_metered().into(),
-            Usage::default(),
-            Expirers::default(),
-        );
         Arc::new(Self {
             env: env.clone(),
+            own: broker.gate().own_session().self_metered().into(),
             broker,
             options,
-            own,
-            usage,
-            expirers,
-            turns: Turns::default(),
+            connections: Connections::default(),
+            expirers: Expirers::default(),
             large_import: tokio::sync::Mutex::default(),
             refreshed_at: Mutex::default(),
         })
@@ -68,7 +61,12 @@ impl Node {
 
     /// Whether the cluster has the feature level with the topology, and with queues in memory.
     pub(crate) fn has_level_nine(&self) -> bool {
-        self.broker.housekeeping().level() >= FeatureLevel::NINE
+        self.broker.metadata().level() >= FeatureLevel::NINE
+    }
+
+    /// Whether the broker makes all dead letters, and routes delayed messages when they are due.
+    pub(crate) fn has_level_fourteen(&self) -> bool {
+        self.broker.metadata().level() >= FeatureLevel::FOURTEEN
     }
 
     pub(crate) fn body_bytes_max(&self) -> usize {
@@ -123,40 +121,19 @@ impl Node {
 
     pub(crate) async fn refresh(&self) -> Result<(), Failure> {
         let started = Instant::now();
-        with_retries(|| self.broker.housekeeping().refresh_metadata()).await?;
+        with_retries(|| self.broker.metadata().refresh()).await?;
         *lock(&self.refreshed_at) = Some(started);
         Ok(())
     }
 
     /// Like [`Self::refresh`], before a change that is authorized.
     pub(crate) async fn catch_up(&self) -> Result<(), Failure> {
-        with_retries(|| self.broker.housekeeping().catch_up()).await
+        with_retries(|| self.broker.metadata().catch_up()).await
     }
 
     /// Whether this node has been part of a majority a moment ago.
     pub(crate) fn is_fresh(&self) -> bool {
         lock(&self.refreshed_at).is_some_and(|time| time.elapsed() < limits::FRESH_FOR)
-    }
-
-    /// Changes labels, and waits until the other nodes know the change.
-    pub(crate) async fn relabel(
-        &self,
-        session: &Session,
-        queue: &Declared,
-        set: Settings,
-        unset: Vec<String>,
-    ) -> Result<(), Failure> {
-        self.current(queue)?.ok_or_else(|| Failure::no_queue(queue.name()))?;
-        let edit = QueueEdit { name: queue.name().to_owned(), set, unset, ..QueueEdit::default() };
-        self.broker.queues().alter_known_queue(session, edit).await?;
-        self.broker.housekeeping().spread_metadata().await;
-        Ok(())
-    }
-
-    /// Returns the session of the user who has set the dead-letter exchange of a queue.
-    pub(crate) fn dead_letter_owner(&self, queue: &Declared) -> Option<Session> {
-        let owner = queue.0.owners.dead_exchange.as_ref()?;
-        Some(self.broker.housekeeping().owner_session(owner).self_metered().into())
     }
 
     /// Returns a name that cannot be guessed.

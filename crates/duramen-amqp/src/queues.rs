@@ -3,24 +3,23 @@
 use std::sync::atomic::Ordering;
 
 use amq_protocol::protocol::queue::{Declare, DeclareOk, Delete};
-use duramen_broker::{Confirmed, Operation, Session};
-use duramen_env::panics::lock;
+use duramen_broker::{Operation, Session};
 use duramen_metadata::Settings;
 use duramen_queue::{End, Outcome, Start};
 use duramen_topology::names;
 
 use crate::arguments;
+use crate::creation::authorize_own_topic;
 use crate::deliveries::ready_messages;
 use crate::error::{Code, Failure, ignore_missing};
 use crate::format::short;
 use crate::labels::{
-    self, AUTO_DELETE, CONSUMED, CONSUMER_TIMEOUT, DEAD_EXCHANGE, DEAD_ROUTING_KEY, DELIVERY_LIMIT,
-    DURABLE, Declared, EXCHANGE_PREFIX, EXPIRES, MAX_LENGTH, MAX_LENGTH_BYTES, MAX_PRIORITY,
-    MESSAGE_TTL, OVERFLOW, SINGLE_CONSUMER, topic_name,
+    self, AUTO_DELETE, CONSUMER_TIMEOUT, DEAD_EXCHANGE, DEAD_ROUTING_KEY, DELIVERY_LIMIT, DURABLE,
+    Declared, EXCHANGE_PREFIX, EXPIRES, MAX_LENGTH, MAX_LENGTH_BYTES, MAX_PRIORITY, MESSAGE_TTL,
+    OVERFLOW, SINGLE_CONSUMER,
 };
 use crate::node::client::Client;
 use crate::node::{Node, with_retries};
-use crate::removal::Removal;
 
 /// The name under which a channel receives replies without declaring a queue.
 pub(crate) const DIRECT_REPLY_TO: &str = "amq.rabbitmq.reply-to";
@@ -102,18 +101,17 @@ impl Client {
         node.expire_messages(&session, &queue);
         let mut declared = DeclareOk { queue: short(queue.local_name()), ..DeclareOk::default() };
         if !is_new {
-            node.note_use(&queue).await?;
+            let queues = node.broker.queues();
+            with_retries(|| queues.note_use(&queue.0)).await?;
             // This also waits until the queue has begun, so that it misses no later message.
             let counting = with_retries(|| node.count_messages(&session, &queue));
-            let (counts, census) = futures::future::join(counting, node.census_of(&queue)).await;
+            let consumers = queues.known_consumers(std::slice::from_ref(&queue.0));
+            let (counts, consumers) = futures::future::join(counting, consumers).await;
             declared.message_count = counts?.ready;
-            declared.consumer_count = census.known.all;
+            declared.consumer_count = consumers[0];
             // The deletion after the last consumer is overdue. It must not take the client's next messages.
-            if !declare.passive && queue.ends_when_unused() && census.known.all == 0 {
-                with_retries(|| {
-                    node.relabel(&node.own, &queue, Settings::new(), vec![CONSUMED.to_owned()])
-                })
-                .await?;
+            if !declare.passive && declared.consumer_count == 0 {
+                with_retries(|| queues.renew(&queue.0)).await?;
             }
         }
         Ok(declared)
@@ -149,7 +147,7 @@ impl Client {
         let compared = if queue.is_from_amqp() { &COMPARED[..] } else { &COMPARED[1..] };
         check_equivalent(&queue, &wanted, compared)?;
         if declare.exclusive {
-            lock(&self.node.usage.exclusive).insert(queue.id(), queue.clone());
+            self.node.broker.queues().hold(&queue.0);
         }
         Ok((queue, is_new))
     }
@@ -161,32 +159,27 @@ impl Client {
         is_exclusive: bool,
     ) -> Result<(Declared, bool), Failure> {
         let node = &self.node;
-        let is_abandoned = |it: &Declared| {
-            it.is_half_deleted()
-                || it.is_lingering()
-                || it.owner().is_some_and(|it| {
-                    !node.broker.housekeeping().may_have_clients(it.node) || node.is_closed_here(it)
-                })
-        };
+        let queues = node.broker.queues();
         let found = node.known(name)?;
-        if let Some(queue) = found.as_ref().filter(|it| !is_abandoned(it)) {
+        if let Some(queue) = found.as_ref().filter(|it| !queues.is_abandoned(&it.0)) {
             return Ok((queue.clone(), false));
         }
         self.authorize(Operation::Create, name)?;
-        if let Some(queue) = found
-            .as_ref()
-            .filter(|it| !is_exclusive && check_equivalent(it, wanted, &COMPARED).is_ok())
-            && Box::pin(node.revive(&self.session(), queue)).await?
-            && let Some(revived) = node.known_queue(name)?
+        if let Some(queue) = &found
+            && queue.is_lingering()
+            && !is_exclusive
+            && check_equivalent(queue, wanted, &COMPARED).is_ok()
         {
-            return Ok((revived, false));
+            authorize_own_topic(&self.session(), name)?;
+            if queues.revive(&queue.0).await?
+                && let Some(revived) = node.known_queue(name)?
+            {
+                return Ok((revived, false));
+            }
         }
         // A client whose node has died declares its exclusive queues again at another node.
-        if let Some(left) = found
-            && let Some(left) = node.confirm(Removal::abandoned(&left)).await?
-            && is_abandoned(&left.queue)
-        {
-            node.delete_abandoned(&left).await?;
+        if let Some(left) = found {
+            queues.delete_abandoned(&left.0).await?;
         }
         if !node.has_host(&self.host).await? {
             return Err(Code::NotAllowed.because("the virtual host was deleted"));
@@ -196,7 +189,7 @@ impl Client {
             .await;
         let is_new = matches!(created, Ok(true));
         ignore_missing(created)?;
-        node.broker.housekeeping().spread_metadata().await;
+        node.broker.metadata().spread().await;
         let deleted = || Code::ConnectionForced.because("the queue was deleted meanwhile");
         Ok((node.known_queue(name)?.ok_or_else(deleted)?, is_new))
     }
@@ -249,72 +242,42 @@ impl Client {
                 return with_retries(|| self.delete_lingering(name)).await.map(|()| 0);
             }
         };
+        node.broker.queues().await_dead_letters(&queue.0).await;
         let counts = match with_retries(|| node.count_messages(&session, &queue)).await {
             Ok(counts) => counts,
             missing => return ignore_missing(missing).map(|()| 0),
         };
-        let confirmed = with_retries(|| node.confirm(Removal::requested(&queue))).await?;
-        let Some(removal) = confirmed else { return Ok(0) };
-        let queue = node.current(&queue)?.unwrap_or(queue);
-        if delete.if_unused && node.count_consumers(&queue).await?.all > 0 {
-            return Err(Code::PreconditionFailed.because(format!("queue '{name}' in use")));
+        let queues = node.broker.queues();
+        if delete.if_unused {
+            match with_retries(|| queues.count_consumers(&queue.0)).await {
+                Ok(found) if found.all > 0 => {
+                    return Err(Code::PreconditionFailed.because(format!("queue '{name}' in use")));
+                }
+                counted => ignore_missing(counted)?,
+            }
         }
         if delete.if_empty && counts.ready > 0 {
             return Err(Code::PreconditionFailed.because(format!("queue '{name}' not empty")));
         }
-        with_retries(|| node.delete_queue(&session, &removal, false)).await.map(|()| counts.ready)
+        with_retries(|| queues.delete_with_topics(&session, &queue.0)).await.map(|()| counts.ready)
     }
 
     async fn delete_lingering(&self, name: &str) -> Result<(), Failure> {
-        if let Some(queue) = self.node.known(&self.full(name))?.filter(Declared::is_lingering)
-            && let Some(removal) = self.node.confirm(Removal::abandoned(&queue)).await?
-        {
-            self.node.delete_abandoned(&removal).await?;
+        if let Some(queue) = self.node.known(&self.full(name))?.filter(Declared::is_lingering) {
+            self.node.broker.queues().delete_abandoned(&queue.0).await?;
         }
         Ok(())
     }
 
-    /// Deletes the queues of a closed connection. After an error, the sweeper deletes them.
+    /// Deletes the queues of a closed connection. After an error, the broker deletes them.
     pub(crate) async fn delete_exclusive_queues(&self) {
-        if !self.may_own_queues.load(Ordering::Relaxed) {
-            return;
-        }
-        let all = self.node.all_known().into_iter().flatten();
-        let owned = all.filter(|it| it.owner() == Some(self.owner));
-        let planned: Vec<_> = owned.map(|it| Removal::abandoned(&it)).collect();
-        for removal in self.node.broker.housekeeping().confirm(planned).await.unwrap_or_default() {
-            if Box::pin(self.node.delete_abandoned(&removal)).await.is_err() {
-                return;
-            }
+        if self.may_own_queues.load(Ordering::Relaxed) {
+            drop(self.node.broker.queues().delete_held(self.owner).await);
         }
     }
 }
 
 impl Node {
-    /// Deletes a queue in the node's own name. The labels of the queue prove no permission on its
-    /// topics, so only those that are labelled as temporary are deleted with it.
-    pub(crate) async fn delete_abandoned(&self, it: &Confirmed<Removal>) -> Result<(), Failure> {
-        self.delete_queue(&self.own, it, true).await
-    }
-
-    /// Deletes a queue, its bindings, and its own topics.
-    pub(crate) async fn delete_queue(
-        &self,
-        session: &Session,
-        removal: &Confirmed<Removal>,
-        only_temporary: bool,
-    ) -> Result<(), Failure> {
-        let queue = &removal.queue;
-        lock(&self.usage.exclusive).remove(&queue.id());
-        let topics: Vec<_> =
-            (0..queue.levels()).map(|level| topic_name(queue.name(), level)).collect();
-        self.broker.queues().delete_own_topics(session, &queue.0, &topics, only_temporary).await?;
-        self.broker.queues().delete_known_queue(session, queue.name(), queue.id()).await?;
-        self.broker.exchanges().remove_stale_bindings().await?;
-        self.broker.housekeeping().spread_metadata().await;
-        Ok(())
-    }
-
     pub(crate) async fn count_messages(
         &self,
         session: &Session,

@@ -1,16 +1,18 @@
 //! Accepts the connections of AMQP clients.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use duramen_broker::{AmqpListener, Broker, Consumers, ManagementRequest, PlainRecord};
+use duramen_broker::{AmqpListener, Broker, ManagementRequest, PlainRecord};
 use duramen_env::{Boxed, Env, Listener};
 use duramen_net::{Admitted, Guest, Incoming};
-use duramen_types::QueueId;
+use duramen_topology::names;
 use futures::future::{BoxFuture, FutureExt as _, select};
 
+use crate::error::Code;
 use crate::node::{AmqpOptions, Node};
-use crate::{connection, limits, management, sweeper};
+use crate::{connection, limits, management};
 
 /// Serves AMQP clients on a listener. Returns when the node is stopping or `shutdown` has completed,
 /// and all connections have ended.
@@ -25,12 +27,12 @@ pub fn serve<'a>(
     Box::pin(async move {
         let node = Node::new(env, broker, options);
         node.broker.queues().set_memory_limit(options.exclusive_bytes);
-        node.broker.housekeeping().set_amqp_listener(Arc::<Node>::downgrade(&node));
-        let sweeper = env.tasks.request("amqp-sweeper", sweeper::sweep(Arc::clone(&node)));
+        node.broker.peers().set_amqp_listener(Arc::<Node>::downgrade(&node));
+        let watcher = env.tasks.request("amqp-watcher", watch(Arc::clone(&node)));
         let mut incoming = Incoming::new(listener, None, node.broker.admission("amqp"));
         // Connections end early, while the broker can still requeue their messages.
         let announced = async {
-            while !node.broker.housekeeping().is_stopping() {
+            while !node.broker.peers().is_stopping() {
                 tokio::time::sleep(limits::RETRY_PAUSE).await;
             }
         };
@@ -46,17 +48,35 @@ pub fn serve<'a>(
                 }
             });
         }
-        drop(sweeper);
+        drop(watcher);
         incoming.close().await;
         node.expirers.stop();
     })
 }
 
-impl AmqpListener for Node {
-    fn consumers(&self, queue: QueueId) -> Consumers {
-        self.usage.local(queue)
+/// Closes a connection if someone else has deleted its virtual host or its exclusive queue. Its client would
+/// otherwise wait for messages that never come.
+async fn watch(node: Arc<Node>) {
+    loop {
+        tokio::time::sleep(limits::WATCH_INTERVAL).await;
+        node.start_expirers();
+        let lost = node.broker.queues().take_lost_queues().into_iter();
+        let lost: BTreeMap<_, _> =
+            lost.filter_map(|it| Some((it.lifetime().holder?.connection, it))).collect();
+        for client in node.connections.clients() {
+            if matches!(node.broker.exchanges().read(|it| it.has_host(&client.host)), Ok(false)) {
+                client.fail(Code::ConnectionForced.because("the virtual host was deleted"));
+            } else if let Some(queue) = lost.get(&client.owner.connection) {
+                client.fail(Code::ConnectionForced.because(format!(
+                    "the exclusive queue '{}' was deleted, perhaps while this node was unreachable",
+                    names::local(&queue.name)
+                )));
+            }
+        }
     }
+}
 
+impl AmqpListener for Node {
     fn arguments(&self, binding: &duramen_topology::Binding) -> String {
         management::arguments(binding)
     }

@@ -90,7 +90,9 @@ impl Deliveries {
         // Acknowledged leases are no longer extended, so they must not wait for dead letters.
         let (rejected, others): (Vec<_>, Vec<_>) =
             answered.into_iter().partition(|(_, lease, verdict)| {
-                *verdict == Verdict::Reject && lease.queue.has(DEAD_EXCHANGE)
+                *verdict == Verdict::Reject
+                    && lease.queue.has(DEAD_EXCHANGE)
+                    && !node.has_level_fourteen()
             });
         self.record(others).await?;
         let (mut stored, mut moved) = (Vec::new(), Ok(()));
@@ -110,6 +112,13 @@ impl Deliveries {
     async fn record(&self, answered: Vec<Answered>) -> Result<(), Failure> {
         let (mut tags, mut settlements) = (Vec::new(), Vec::new());
         for (tag, lease, verdict) in answered {
+            if verdict != Verdict::Done {
+                self.client
+                    .node
+                    .broker
+                    .queues()
+                    .lend_permissions(&self.client.session(), &lease.queue.0);
+            }
             let outcome = verdict.outcome(&lease.queue);
             tags.push(tag);
             settlements.push((lease, outcome));

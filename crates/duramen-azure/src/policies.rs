@@ -56,7 +56,7 @@ impl Call<'_> {
             )
             .await?;
         // A removed policy revokes its signatures at every node.
-        self.broker.housekeeping().spread_metadata().await;
+        self.broker.metadata().spread().await;
         Ok(empty(StatusCode::NO_CONTENT))
     }
 }

@@ -47,10 +47,11 @@ fn check(element: &Element) -> Result<(), Failure> {
 
 impl Call<'_> {
     pub(crate) async fn service_properties(&self) -> Result<Element, Failure> {
-        let housekeeping = self.broker.housekeeping();
-        housekeeping.refresh_metadata().await?;
-        Ok(housekeeping
-            .with_metadata(|state| document::parse(state.label(AZURE_PROPERTIES)?, ROOT))?
+        self.broker.metadata().refresh().await?;
+        Ok(self
+            .broker
+            .metadata()
+            .read(|state| document::parse(state.label(AZURE_PROPERTIES)?, ROOT))?
             .unwrap_or_else(defaults))
     }
 
@@ -65,7 +66,7 @@ impl Call<'_> {
             *old = new;
         }
         self.broker
-            .housekeeping()
+            .metadata()
             .set_label(self.session, AZURE_PROPERTIES, document::to_xml(&all).into_text())
             .await?;
         Ok(empty(StatusCode::ACCEPTED))
@@ -73,7 +74,7 @@ impl Call<'_> {
 
     /// Every node reads from the leaders, so a node with a majority is never behind.
     pub(crate) async fn statistics(&self) -> Reply {
-        self.broker.housekeeping().refresh_metadata().await?;
+        self.broker.metadata().refresh().await?;
         let mut xml = Xml::new();
         xml.element("StorageServiceStats", |xml| {
             xml.element("GeoReplication", |xml| {

@@ -9,3 +9,4 @@ pub(crate) mod serving_node;
 pub(crate) mod session;
 pub(crate) mod signed;
 pub(crate) mod turns;
+pub(crate) mod work;

@@ -22,8 +22,9 @@ use crate::error::BrokerError;
 use crate::exchanges::Exchanges;
 use crate::features::{Features, StartOptions};
 use crate::groups::Groups;
-use crate::housekeeping::Housekeeping;
 use crate::log::Log;
+use crate::metadata::Metadata;
+use crate::peers::Peers;
 use crate::queues::Queues;
 use crate::schemas::Schemas;
 use crate::tier::Tier;
@@ -50,10 +51,11 @@ impl Broker {
     pub fn open(env: &Env, mut options: StartOptions) -> Result<Arc<Self>, NodeError> {
         options.node.memory = options.node.memory.at_scale(options.node.scale);
         let (gate, lock) = Gate::open(env, options.node.clone())?;
+        let client_memory = ClientMemory::with_limits(options.node.security.memory);
         Ok(Arc::new(Self {
-            features: Arc::new(Features::new(&gate, &options)),
+            features: Arc::new(Features::new(&gate, &options, &client_memory)),
             gate,
-            client_memory: ClientMemory::with_limits(options.node.security.memory),
+            client_memory,
             _lock: lock,
         }))
     }
@@ -130,10 +132,16 @@ impl Broker {
         &self.features.exchanges
     }
 
-    /// What listeners need to keep their own state.
+    /// This node's copy of the metadata.
     #[must_use]
-    pub fn housekeeping(&self) -> &Housekeeping {
-        &self.features.housekeeping
+    pub fn metadata(&self) -> &Metadata {
+        &self.features.metadata
+    }
+
+    /// The listeners of this node and of the others.
+    #[must_use]
+    pub fn peers(&self) -> &Peers {
+        &self.features.peers
     }
 
     /// Returns this node's identity for discovery.

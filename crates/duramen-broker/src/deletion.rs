@@ -15,7 +15,6 @@ mod confirmed;
 mod objects;
 mod records;
 
-pub(crate) use self::confirmed::confirm;
-pub use self::confirmed::{Confirmed, Deletion};
+pub(crate) use self::confirmed::{Confirmed, Deletion, confirm};
 pub(crate) use self::objects::{DeletedTopic, TierTrim};
 pub(crate) use self::records::{Compaction, CompactionSettings, Trim};

@@ -2,6 +2,7 @@
 
 mod backup;
 mod labelled;
+pub(crate) mod routing;
 
 use std::collections::BTreeSet;
 use std::mem::discriminant;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use duramen_net::ClientMemory;
 use duramen_node::NodeOptions;
 
 use crate::access::gate::Gate;
@@ -10,10 +11,11 @@ use crate::backup::Backup;
 use crate::cold::Cold;
 use crate::exchanges::Exchanges;
 use crate::groups::Groups;
-use crate::housekeeping::Housekeeping;
 use crate::log::Log;
+use crate::metadata::Metadata;
 use crate::options::{GroupOptions, TierOptions};
-use crate::queues::{NewRuleLanguage, Queues};
+use crate::peers::Peers;
+use crate::queues::{ExchangeFormat, Formats, NewRuleLanguage, Queues};
 use crate::retention::Retention;
 use crate::schemas::Schemas;
 use crate::tier::Tier;
@@ -34,6 +36,8 @@ pub struct StartOptions {
     pub tier: Option<TierOptions>,
     /// Without this, no queue has rules.
     pub rules: Option<NewRuleLanguage>,
+    /// Without this, dead letters do not reach their exchange.
+    pub exchange_format: Option<&'static dyn ExchangeFormat>,
 }
 
 /// The services of the broker's features.
@@ -44,18 +48,23 @@ pub(crate) struct Features {
     pub(crate) users: Arc<Users>,
     pub(crate) groups: Arc<Groups>,
     pub(crate) queues: Queues,
-    pub(crate) exchanges: Exchanges,
+    pub(crate) exchanges: Arc<Exchanges>,
     pub(crate) transactions: Transactions,
     pub(crate) schemas: Schemas,
     pub(crate) backup: Backup,
     pub(crate) retention: Retention,
     pub(crate) tier: Tier,
     pub(crate) admin: Admin,
-    pub(crate) housekeeping: Housekeeping,
+    pub(crate) metadata: Metadata,
+    pub(crate) peers: Peers,
 }
 
 impl Features {
-    pub(crate) fn new(gate: &Arc<Gate>, options: &StartOptions) -> Self {
+    pub(crate) fn new(
+        gate: &Arc<Gate>,
+        options: &StartOptions,
+        memory: &Arc<ClientMemory>,
+    ) -> Self {
         let tier = options.tier.clone();
         let cold = Cold::new(&gate.env.tasks, tier.as_ref());
         let gate = || Arc::clone(gate);
@@ -63,7 +72,15 @@ impl Features {
         let topics = Arc::new(Topics::new(gate(), options.tier.is_some()));
         let users = Arc::new(Users::new(gate()));
         let groups = Arc::new(Groups::new(gate(), options.groups));
-        let queues = Queues::new(gate(), Arc::clone(&log), Arc::clone(&topics), options.rules);
+        let exchanges = Arc::new(Exchanges::new(gate()));
+        let queues = Queues::new(
+            gate(),
+            Arc::clone(&log),
+            Arc::clone(&topics),
+            Arc::clone(&exchanges),
+            Arc::clone(memory),
+            Formats { rules: options.rules, exchanges: options.exchange_format },
+        );
         Self {
             transactions: Transactions::new(gate(), Arc::clone(&log), Arc::clone(&groups)),
             schemas: Schemas::new(gate(), Arc::clone(&log)),
@@ -71,8 +88,9 @@ impl Features {
             retention: Retention::new(queues.clone(), options.compaction_bytes_per_second),
             tier: Tier::new(gate(), tier, cold),
             admin: Admin::new(gate(), Arc::clone(&log)),
-            housekeeping: Housekeeping::new(gate()),
-            exchanges: Exchanges::new(gate()),
+            metadata: Metadata::new(gate()),
+            peers: Peers::new(gate()),
+            exchanges,
             log,
             topics,
             users,

@@ -7,8 +7,9 @@ pub mod amqp;
 pub mod pubsub;
 pub mod servicebus;
 
+use duramen_metadata::aliases::amqp::DEAD_EXCHANGE;
 pub use duramen_metadata::aliases::topic_name;
-use duramen_metadata::{DEAD_EXCHANGE, DEAD_TOPIC, Queue, QueueChange, Settings, Topic};
+use duramen_metadata::{DEAD_TOPIC, DeadExchange, Queue, QueueChange, Settings, Topic};
 use duramen_topology::labels::{ALTERNATE, BINDING};
 use duramen_topology::names::{self, EXCHANGE_PREFIX};
 use duramen_types::label::{RETIRED, is_set};
@@ -20,9 +21,6 @@ use crate::error::BrokerError;
 
 /// Of a topic: its queue is temporary or being deleted, so a node may delete it in its own name.
 pub const TEMPORARY: &str = "label.amqp.temporary";
-
-/// Of a queue with several topics: their deletion has begun.
-pub const DELETING: &str = "label.amqp.deleting";
 
 /// Of a topic: the queue for which it was created, and with which it is deleted.
 pub(crate) const CREATED_FOR: &str = "label.created-for-queue";
@@ -101,9 +99,12 @@ pub(crate) fn check_owners(
 ) -> Result<(), BrokerError> {
     let redirects = changed(&before.settings, set).any(|(key, _)| key == DEAD_TOPIC_PATH);
     let adds_topic = after.topics.keys().any(|id| !before.topics.contains_key(id));
+    let widens_exchange = adds_topic
+        && DeadExchange::of(&after.settings).is_some()
+        && !set.contains_key(DEAD_EXCHANGE);
     for (key, owner, is_affected) in [
         (DEAD_TOPIC, &after.owners.dead_topic, redirects),
-        (DEAD_EXCHANGE, &after.owners.dead_exchange, adds_topic),
+        (DeadExchange::keys(&after.settings)[0], &after.owners.dead_exchange, widens_exchange),
     ] {
         let is_kept = after.settings.contains_key(key) && !set.contains_key(key);
         let is_own = owner.as_ref().is_some_and(|it| it.identity.name == caller.name());

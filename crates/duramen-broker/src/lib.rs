@@ -17,13 +17,15 @@ mod forward;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
 mod groups;
-mod housekeeping;
+mod ids;
 pub mod labels;
 pub mod limits;
 mod log;
+mod metadata;
 pub mod metrics;
 mod options;
 mod parallel;
+mod peers;
 mod queues;
 pub mod recovery;
 mod retention;
@@ -40,7 +42,7 @@ pub use access::login::{Credential, ScramLogin};
 pub use access::meter::Meter;
 pub use access::session::{SelfMetered, Session};
 pub use access::signed::SignedLogin;
-pub use access::turns::Turns;
+pub use access::work::Work;
 pub use admin::Admin;
 pub use admin::balance::{BalanceDescription, MoveKind};
 pub use admin::cluster::{ClusterDescription, Finalized, NodeDescription};
@@ -53,7 +55,6 @@ pub use backup::restore::RestoreStep;
 pub use backup::{Backup, BackupState, CatalogPage, RemainingTier, SecurityPage, remaining_tier};
 pub use broker::Broker;
 pub use cold::{TierError, VerifiedTier, verify_tier};
-pub use deletion::{Confirmed, Deletion};
 pub use duramen_metadata::{ExternalAddresses, SCHEMAS_TOPIC};
 pub use duramen_node::{
     Founder, Identity, IdentityError, MemoryBudget, NodeError, NodeOptions, Phase, SecurityOptions,
@@ -65,6 +66,7 @@ pub use duramen_record::PlainRecord;
 pub use duramen_topology::names::EXCHANGE_PREFIX;
 pub use error::BrokerError;
 pub use exchanges::Exchanges;
+pub use exchanges::routing::{Routable, Route, Routed, is_routable};
 pub use faults::{Call, CallFaults, Cut, FetchFault, ProduceFault};
 pub use features::StartOptions;
 pub use forward::values::{
@@ -75,9 +77,7 @@ pub use groups::{
     ConsumerState, Coordinator, Done, Granted, GroupDescription, GroupList, GroupPartition,
     GroupSession, Groups, JoinRequest, Lag, ListedGroup, MemberAction, MemberDescription,
 };
-pub use housekeeping::Housekeeping;
-pub use housekeeping::amqp::{AmqpListener, ManagementRequest};
-pub use housekeeping::relay::Relay;
+pub use ids::{hashed_id, random_id};
 pub use log::Log;
 pub use log::calls::OffsetReader;
 pub use log::fetch::{FetchLimits, Isolation, ListedOffset, PartitionName, Reader};
@@ -86,12 +86,17 @@ pub use log::produce::{ProducePayload, ProduceRequest, Queued};
 pub use log::publish::{OnBlocked, Published};
 pub use log::record::PlainRecords;
 pub use log::traffic::Traffic;
+pub use metadata::Metadata;
 pub use options::{GroupOptions, TierOptions};
+pub use peers::Peers;
+pub use peers::amqp::{AmqpListener, ManagementRequest};
+pub use peers::relay::Relay;
 pub use queues::own_topic::OwnedQueue;
 pub use queues::{
-    DeadLetterReport, Explained, HeldSession, JobRequest, MessageId, NewRuleLanguage, OutputTopic,
-    PeekPage, PeekRequest, QueueDefinition, QueueEdit, Queues, Readdress, Receipt, ReceiveRequest,
-    Received, RuleLanguage, Source, StartedJob, hashed_id, random_id,
+    Copies, Counted, DeadLetter, DeadLetterReport, Envelope, ExchangeFormat, Explained,
+    HeldSession, JobRequest, MessageId, NewRuleLanguage, OutputTopic, PeekPage, PeekRequest,
+    QueueDefinition, QueueEdit, Queues, Readdress, Receipt, ReceiveRequest, Received, Recipient,
+    RuleLanguage, Source, StartedJob, Taking, Terms,
 };
 pub use schemas::{SchemaError, SchemaReader, Schemas};
 pub use series::Samples;

@@ -6,23 +6,34 @@ mod admin;
 mod admitted;
 mod background;
 mod backlog;
+mod before_finalize;
 pub(crate) mod carry;
+mod census;
+mod clients;
 mod consumers;
+mod copies;
+mod courier;
+mod delays;
 mod format;
 mod history;
 mod inspect;
 mod jobs;
 mod leader;
 mod lease;
+mod letters;
+mod lifetime;
 mod memory;
 pub(crate) mod next_starts;
 mod outputs;
 pub(crate) mod own_topic;
 pub(crate) mod owners;
 pub(crate) mod permissions;
+mod reaper;
 mod receive;
+mod removal;
 mod request;
 mod resend;
+mod retired;
 mod route_changes;
 mod routes;
 mod sessions;
@@ -34,21 +45,29 @@ mod view;
 
 use std::sync::Arc;
 
+use duramen_metadata::Refusal;
+use duramen_net::ClientMemory;
+use duramen_queue::QueueError;
+
 use self::memory::InMemory;
 use self::shared::NodeQueues;
 use crate::access::gate::Gate;
 use crate::compute::ComputeSlots;
+use crate::error::BrokerError;
+use crate::exchanges::Exchanges;
 use crate::limits;
 use crate::log::Log;
 use crate::topics::Topics;
 
 pub use self::admin::{QueueDefinition, QueueEdit};
+pub use self::copies::{Copies, Recipient, Terms};
 pub use self::format::Receipt;
 pub use self::inspect::{Explained, PeekPage, PeekRequest};
 pub use self::jobs::{JobRequest, StartedJob};
 pub use self::lease::{ReceiveRequest, Received};
+pub use self::letters::{DeadLetter, Envelope, ExchangeFormat};
+pub use self::lifetime::{Counted, Taking};
 pub use self::owners::DeadLetterReport;
-pub use self::receive::{hashed_id, random_id};
 pub use self::routes::{NewRuleLanguage, Readdress, RuleLanguage};
 pub use self::sessions::HeldSession;
 pub use self::settle::OutputTopic;
@@ -60,7 +79,14 @@ pub struct Queues {
     gate: Arc<Gate>,
     log: Arc<Log>,
     topics: Arc<Topics>,
+    exchanges: Arc<Exchanges>,
+    client_memory: Arc<ClientMemory>,
     shared: Arc<NodeQueues>,
+    clients: Arc<clients::Clients>,
+    absences: Arc<census::Absences>,
+    usage_locks: Arc<before_finalize::UsageLocks>,
+    couriers: Arc<courier::Couriers>,
+    format: Option<&'static dyn ExchangeFormat>,
     in_memory: Arc<InMemory>,
     history: Arc<history::History>,
     rules: Option<Arc<dyn RuleLanguage>>,
@@ -68,12 +94,20 @@ pub struct Queues {
     rounds: Arc<ComputeSlots>,
 }
 
+/// What queues need to know about the formats of listeners.
+pub(crate) struct Formats {
+    pub(crate) rules: Option<NewRuleLanguage>,
+    pub(crate) exchanges: Option<&'static dyn ExchangeFormat>,
+}
+
 impl Queues {
     pub(crate) fn new(
         gate: Arc<Gate>,
         log: Arc<Log>,
         topics: Arc<Topics>,
-        rules: Option<NewRuleLanguage>,
+        exchanges: Arc<Exchanges>,
+        client_memory: Arc<ClientMemory>,
+        Formats { rules, exchanges: format }: Formats,
     ) -> Self {
         let rounds = ComputeSlots::new(gate.env.tasks.clone(), limits::ROUNDS_IN_PARALLEL);
         Self {
@@ -82,9 +116,28 @@ impl Queues {
             gate,
             log,
             topics,
+            exchanges,
+            client_memory,
+            format,
+            clients: Arc::default(),
+            absences: Arc::default(),
+            usage_locks: Arc::default(),
+            couriers: Arc::default(),
             in_memory: Arc::default(),
             history: Arc::default(),
             rounds: Arc::new(rounds),
         }
     }
+}
+
+/// Whether a call has failed because its queue or its topic is gone.
+const fn is_deleted(error: &BrokerError) -> bool {
+    matches!(
+        error,
+        BrokerError::UnknownQueue { .. }
+            | BrokerError::UnknownTopic { .. }
+            | BrokerError::TopicReplaced { .. }
+            | BrokerError::Queue(QueueError::UnknownLedger)
+            | BrokerError::Refused(Refusal::UnknownQueue)
+    )
 }

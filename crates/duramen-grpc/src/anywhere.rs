@@ -40,12 +40,12 @@ use crate::service::one;
 pub(crate) fn is_routed(broker: &Broker, headers: &HeaderMap) -> bool {
     headers.contains_key(USER_AGENT)
         && headers.get(v1::ROUTING_HEADER).is_none_or(|value| value != "client")
-        && broker.housekeeping().level() >= FeatureLevel::ELEVEN
+        && broker.metadata().level() >= FeatureLevel::ELEVEN
 }
 
 /// Fails below the feature level at which nodes pass calls on.
 pub(crate) fn require_level(broker: &Broker) -> Result<(), BrokerError> {
-    Ok(broker.housekeeping().with_metadata(|state| state.require(FeatureLevel::ELEVEN))??)
+    Ok(broker.metadata().read(|state| state.require(FeatureLevel::ELEVEN))??)
 }
 
 /// The services of this node, and the calls that need other nodes.
@@ -65,7 +65,7 @@ impl Anywhere {
             routes: routes.prepare(),
             streams: RelayedStreams::start(env),
         });
-        broker.housekeeping().set_grpc_relay(Arc::<Self>::downgrade(&this));
+        broker.peers().set_grpc_relay(Arc::<Self>::downgrade(&this));
         this
     }
 
@@ -135,10 +135,7 @@ async fn ask(
     let (client_id, is_external) =
         (session.client_id().to_owned(), Side::of_call() == Side::External);
     let question = format::encode(&Question { client_id, is_external, action });
-    let answer = broker
-        .housekeeping()
-        .relay_grpc(session, node, question)
-        .await
-        .map_err(|error| status(&error))?;
+    let answer =
+        broker.peers().relay_grpc(session, node, question).await.map_err(|error| status(&error))?;
     Ok(format::decode::<Result<Reply, format::Failure>>(&answer)??)
 }

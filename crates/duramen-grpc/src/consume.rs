@@ -83,7 +83,7 @@ async fn serve(
     out: mpsc::Sender<Response>,
 ) -> Result<(), Status> {
     let start = match requests.message().await?.and_then(|it| it.request) {
-        _ if client.broker.housekeeping().is_stopping() => Err(BrokerError::ShuttingDown),
+        _ if client.broker.peers().is_stopping() => Err(BrokerError::ShuttingDown),
         Some(Request::Start(start)) => {
             require_level(&client.broker).and_then(|()| Start::check(client, start))
         }
@@ -150,7 +150,7 @@ impl Consumer<'_> {
         let mut commits = pin!(self.take_commits(requests));
         // The member leaves while this node can still reach the coordinator.
         let mut stopping = pin!(async {
-            while !self.client.broker.housekeeping().is_stopping() {
+            while !self.client.broker.peers().is_stopping() {
                 tokio::time::sleep(limits::ROUTING_RETRY).await;
             }
         });

@@ -31,7 +31,7 @@ async fn try_answer(broker: &Broker, client: Client, head: Parts, body: Body) ->
     let session = client.session?;
     session.require_identity()?;
     session.requests().admit(1).await?;
-    let listener = broker.housekeeping().amqp_listener();
+    let listener = broker.peers().amqp_listener();
     let listener =
         listener.ok_or_else(|| Failure::new(404, "this API needs a node with --amqp-listen"))?;
     let request = ManagementRequest {

@@ -69,7 +69,7 @@ impl JsonApi {
     }
 
     pub(crate) fn answer_other_nodes(broker: &Arc<Broker>) {
-        broker.housekeeping().set_relay(Arc::new(peers::Answerer(Arc::downgrade(broker))));
+        broker.peers().set_relay(Arc::new(peers::Answerer(Arc::downgrade(broker))));
     }
 
     pub(crate) async fn answer(

@@ -120,6 +120,7 @@ impl Context {
                 assignor: &duramen_group::UniformSticky,
             },
             rules: None,
+            exchange_format: None,
             compaction_bytes_per_second: 0,
             tier: None,
         };

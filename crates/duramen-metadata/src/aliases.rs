@@ -1,11 +1,15 @@
-//! Converts the released label of Service Bus's `ForwardTo` into the setting `forward`.
+//! Converts released labels into settings: Service Bus's `ForwardTo`, and those of [`amqp`].
 //!
 //! The state machine does this, because a change that was planned before `cluster finalize` can be
-//! committed after it. The label stays, so that a declaration reads back as it was made.
+//! committed after it. A label stays, so that a declaration reads back as it was made.
+
+pub mod amqp;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::{Queue, QueueChange, State, is_topic_name};
+use crate::dead_exchange::{DeadExchange, keep_dead_letters};
+use crate::lifetime::{AUTO_DELETE, USAGE};
+use crate::{Queue, QueueChange, Settings, State, is_topic_name};
 
 /// Separates the names of a topic and of its subscription.
 pub const SUBSCRIPTIONS: &str = "/subscriptions/";
@@ -73,20 +77,37 @@ fn setting_of(state: &State, path: &str) -> String {
 /// Returns the queues that feature level 14 changes.
 pub(crate) fn converted_queues(state: &State) -> Vec<Queue> {
     let mut converted = Vec::new();
-    for queue in state.queues().iter().filter(|it| it.holder.is_none()) {
-        let Some(path) = queue.settings.get(FORWARD) else { continue };
-        let mut queue = Queue::clone(queue);
-        queue.settings.insert(SETTING.to_owned(), setting_of(state, path));
-        if !queue.name.contains(SUBSCRIPTIONS) {
-            queue.settings.insert(CONVERTED.to_owned(), true.to_string());
+    for old in state.queues().iter() {
+        let mut queue = Queue::clone(old);
+        amqp::convert(
+            &mut queue.settings,
+            &QueueChange { set: old.settings.clone(), ..QueueChange::default() },
+        );
+        if let Some(path) = old.settings.get(FORWARD)
+            && old.holder.is_none()
+        {
+            queue.settings.insert(SETTING.to_owned(), setting_of(state, path));
+            if !queue.name.contains(SUBSCRIPTIONS) {
+                queue.settings.insert(CONVERTED.to_owned(), true.to_string());
+            }
         }
-        converted.push(queue);
+        if queue != **old {
+            converted.push(queue);
+        }
     }
     converted
 }
 
-/// After a change, makes the label and the setting agree, and records the owners.
-pub(crate) fn complete(state: &State, queue: &mut Queue, change: &QueueChange) {
+/// After a change, makes labels and settings agree, and records the owners of rules and forwarding.
+pub(crate) fn complete(state: &State, queue: &mut Queue, before: &Settings, change: &QueueChange) {
+    // Only a worker from now on counts.
+    if before.get(AUTO_DELETE).is_none_or(|it| it.trim() != "on") && !change.writes(USAGE) {
+        queue.settings.remove(USAGE);
+    }
+    amqp::convert(&mut queue.settings, change);
+    if DeadExchange::of(before).is_none() && DeadExchange::of(&queue.settings).is_some() {
+        keep_dead_letters(&mut queue.settings, |key| change.writes(key));
+    }
     if change.sets_rule() {
         queue.owners.rules.clone_from(&change.author);
     }

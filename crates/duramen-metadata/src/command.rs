@@ -7,6 +7,7 @@ use duramen_types::{
 };
 
 use crate::config::Settings;
+use crate::lifetime::{LifetimeChange, LifetimeStep};
 use crate::queue::QueueChange;
 use crate::topic::{Node, Partition, Replica, Topic};
 
@@ -87,13 +88,29 @@ pub enum Command {
     PreferLeaders(Vec<(TopicPartition, NodeId)>),
     /// Changes the virtual hosts, exchanges or bindings of AMQP.
     ChangeTopology(duramen_topology::Change),
+    /// Records the use of a queue, or deletes it with its topics.
+    ChangeLifetime(LifetimeChange),
 }
 
 impl Command {
+    /// Whether the command may delete a topic.
+    #[must_use]
+    pub const fn deletes_topics(&self) -> bool {
+        match self {
+            Self::DeleteTopic { .. } => true,
+            Self::ChangeLifetime(LifetimeChange {
+                step: LifetimeStep::Delete { topics, .. },
+                ..
+            }) => !topics.is_empty(),
+            _ => false,
+        }
+    }
+
     /// Whether the command may change nodes, topics or replicas.
     #[must_use]
     pub const fn changes_layout(&self) -> bool {
         match self {
+            Self::ChangeLifetime(_) => self.deletes_topics(),
             Self::MarkFormed(marks) => !marks.is_empty(),
             Self::AllocateProducers { .. }
             | Self::CreateQueue(_)
@@ -111,6 +128,7 @@ impl Command {
     #[must_use]
     pub fn needs(&self) -> FeatureLevel {
         match self {
+            Self::ChangeLifetime(_) => FeatureLevel::FOURTEEN,
             Self::SetLabel(..) => FeatureLevel::TEN,
             Self::ChangeTopology(_) | Self::CreateQueue(QueueChange { holder: Some(_), .. }) => {
                 FeatureLevel::NINE

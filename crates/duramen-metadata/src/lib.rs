@@ -17,9 +17,11 @@ pub mod aliases;
 mod balance;
 mod command;
 mod config;
+mod dead_exchange;
 mod error;
 mod finalize;
 mod format;
+mod lifetime;
 mod limits;
 mod outcome;
 mod owners;
@@ -45,8 +47,10 @@ pub use config::{
     CompactionConfig, ConfigKey, INERT_KEYS, InertKey, InertValues, Settings, TierConfig,
     TimestampConfig, TopicConfig,
 };
+pub use dead_exchange::DeadExchange;
 pub use error::{ConfigError, DecodeError, PlanError};
 pub use finalize::{FinalizeError, plan_finalize};
+pub use lifetime::{Lifetime, LifetimeChange, LifetimeStep, Usage};
 pub use limits::{
     DELETED_TOPICS_MAX, GROUP_SHARDS, GROUPS_TOPIC, LABELS_BYTES_MAX, NAME_BYTES_MAX,
     PARTITIONS_MAX, PREFERRED_LEADERS_MAX, QUEUE_TOPICS_MAX, QUEUES_MAX, REMOVED_REPLICAS_MAX,
@@ -54,7 +58,7 @@ pub use limits::{
     SCHEMAS_TOPIC, WEIGHT_MAX,
 };
 pub use outcome::{Outcome, Refusal};
-pub use owners::{DEAD_EXCHANGE, DEAD_ROUTING_KEY, DEAD_TOPIC, Owners, dead_topic};
+pub use owners::{DEAD_TOPIC, Owners, dead_topic};
 pub use placement::{Candidate, place};
 pub use plan::{
     PartitionsRequest, TopicEdit, TopicRequest, is_topic_name, plan_add_partitions,

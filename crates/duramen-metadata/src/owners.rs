@@ -7,16 +7,11 @@ use duramen_auth::Owner;
 use duramen_types::label::PUSH_ENDPOINT;
 
 use crate::config::Settings;
+use crate::dead_exchange::DeadExchange;
 use crate::queue::QueueChange;
 
 /// The setting that names the topic for copies of dead letters.
 pub const DEAD_TOPIC: &str = "dead.letters";
-
-/// The label that names the dead-letter exchange of an AMQP queue.
-pub const DEAD_EXCHANGE: &str = "label.amqp.x-dead-letter-exchange";
-
-/// The label with the routing key in that exchange.
-pub const DEAD_ROUTING_KEY: &str = "label.amqp.x-dead-letter-routing-key";
 
 /// The users whose permissions a queue's dead letters and pushes need. A setting has no owner if it was
 /// made anonymously, by a restore, or below feature level 7.
@@ -24,7 +19,7 @@ pub const DEAD_ROUTING_KEY: &str = "label.amqp.x-dead-letter-routing-key";
 pub struct Owners {
     /// The last author of [`DEAD_TOPIC`].
     pub dead_topic: Option<Owner>,
-    /// The last author of [`DEAD_EXCHANGE`] or [`DEAD_ROUTING_KEY`].
+    /// The last author of the [`DeadExchange`] or its routing key.
     pub dead_exchange: Option<Owner>,
     /// The owner of the endpoint to which messages are pushed.
     pub push: Option<Owner>,
@@ -44,9 +39,9 @@ impl Owners {
         if change.writes(DEAD_TOPIC) {
             self.dead_topic = change.author.clone().filter(|_| dead_topic(settings).is_some());
         }
-        if change.writes(DEAD_EXCHANGE) || change.writes(DEAD_ROUTING_KEY) {
+        if change.writes_dead_exchange() {
             self.dead_exchange =
-                change.author.clone().filter(|_| settings.contains_key(DEAD_EXCHANGE));
+                change.author.clone().filter(|_| DeadExchange::of(settings).is_some());
         }
     }
 }
@@ -61,9 +56,9 @@ impl QueueChange {
     /// Whether the change sets or resets a setting that has an owner.
     #[must_use]
     pub fn writes_owned_setting(&self) -> bool {
-        [DEAD_TOPIC, DEAD_EXCHANGE, DEAD_ROUTING_KEY, PUSH_ENDPOINT]
-            .into_iter()
-            .any(|key| self.writes(key))
+        self.writes(DEAD_TOPIC)
+            || self.writes(PUSH_ENDPOINT)
+            || self.writes_dead_exchange()
             || self.writes_forwarding()
             || self.sets_rule()
     }

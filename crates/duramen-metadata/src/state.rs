@@ -1,6 +1,7 @@
 //! The state of the metadata group and the execution of its commands.
 
 mod labels;
+mod lifetime;
 mod partitions;
 mod query;
 mod queues;
@@ -115,6 +116,7 @@ impl State {
             Command::CreateQueue(new) => Ok(self.store_queue(self.created_queue(new)?)),
             Command::AlterQueue(change) => Ok(self.store_queue(self.altered_queue(change)?)),
             Command::DeleteQueue { name, id } => Ok(self.delete_queue(name, *id)),
+            Command::ChangeLifetime(change) => self.change_lifetime(change),
             Command::SetLabel(key, value) => {
                 self.labels.insert(key.clone(), value.clone());
                 Ok(Outcome::ClusterChanged)

@@ -126,11 +126,11 @@ impl Call {
     }
 
     pub(crate) fn metadata<T>(&self, read: impl FnOnce(&State) -> T) -> Result<T, CallError> {
-        Ok(self.broker().housekeeping().with_metadata(read)?)
+        Ok(self.broker().metadata().read(read)?)
     }
 
     pub(crate) fn level(&self) -> FeatureLevel {
-        self.broker().housekeeping().level()
+        self.broker().metadata().level()
     }
 
     /// Rejects a feature that older nodes would ignore.
@@ -143,7 +143,7 @@ impl Call {
         let (set, unset) = labels::split(changes);
         let edit = TopicEdit { name: name.to_owned(), set, unset, replication_factor: 0 };
         self.broker().topics().alter_known_topic(&self.session, &edit, false).await?;
-        self.broker().housekeeping().spread_metadata().await;
+        self.broker().metadata().spread().await;
         Ok(())
     }
 
@@ -156,7 +156,7 @@ impl Call {
 
     pub(crate) async fn edit_queue(&self, edit: QueueEdit) -> Result<(), CallError> {
         self.broker().queues().alter_known_queue(&self.session, edit).await?;
-        self.broker().housekeeping().spread_metadata().await;
+        self.broker().metadata().spread().await;
         Ok(())
     }
 
@@ -181,6 +181,6 @@ impl Call {
 
     /// Waits until this node knows the topics, subscriptions and snapshots of all earlier calls.
     pub(crate) async fn refresh(&self) -> Result<(), CallError> {
-        Ok(self.broker().housekeeping().refresh_metadata().await?)
+        Ok(self.broker().metadata().refresh().await?)
     }
 }

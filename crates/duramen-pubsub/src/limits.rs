@@ -98,15 +98,6 @@ pub(crate) const STATUS_MESSAGE_BYTES: usize = 1_024;
 /// The ack deadline with exactly-once delivery, unless the subscription has one, as at Google.
 pub(crate) const EXACTLY_ONCE_DEADLINE: Duration = Duration::from_secs(60);
 
-/// Length at which a qualified name is cut, which leaves room for a hash and a number.
-pub(crate) const QUALIFIED_BYTES: usize = 230;
-
-/// Qualified names of one resource. Each deleted topic with a backlog occupies one.
-pub(crate) const QUALIFIED_NAMES_MAX: usize = 16;
-
-/// How often a node looks for deleted topics whose subscriptions have become empty.
-pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
-
 /// Revisions of a schema, as at Google. A message may be checked against each.
 pub(crate) const REVISIONS_MAX: usize = 20;
 

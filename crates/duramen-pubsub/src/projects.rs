@@ -6,7 +6,8 @@
 
 use std::sync::Arc;
 
-use duramen_broker::{Operation, Resource, hashed_id};
+use duramen_broker::labels::pubsub::qualified_names;
+use duramen_broker::{Operation, Resource};
 use duramen_group::GroupName;
 use duramen_metadata::{Queue, Settings, State, Topic, dead_topic, is_topic_name};
 use duramen_types::FeatureLevel;
@@ -16,7 +17,6 @@ use tonic::Code;
 use crate::call::Call;
 use crate::error::CallError;
 use crate::labels::DEAD_TOPIC_PATH;
-use crate::limits;
 use crate::names::{self, Project, SUBSCRIPTIONS, TOPICS};
 
 /// A topic or a queue.
@@ -79,15 +79,7 @@ impl Stored for Queue {
 
 /// Returns the names under which a resource can be stored, the preferred one first.
 fn candidate_names<T: Stored>(project: Project<'_>, id: &str) -> impl Iterator<Item = String> {
-    let mut qualified = format!("{id}--{}", project.0);
-    if !is_topic_name(&qualified) || qualified.len() > limits::QUALIFIED_BYTES {
-        let start =
-            qualified.replace(|it: char| !it.is_ascii_alphanumeric() && !".-".contains(it), "_");
-        qualified = format!("{start:.0$}-{1:.8}", limits::QUALIFIED_BYTES, hashed_id(&qualified));
-    }
-    let all = (1..=limits::QUALIFIED_NAMES_MAX)
-        .map(move |it| if it == 1 { qualified.clone() } else { format!("{qualified}-{it}") });
-    T::is_name(id).then(|| id.to_owned()).into_iter().chain(all)
+    T::is_name(id).then(|| id.to_owned()).into_iter().chain(qualified_names(project.0, id))
 }
 
 /// Returns the full name that a topic or a queue has as its own. A copy under another name, such as a
@@ -237,7 +229,7 @@ mod tests {
             |id: &str| Vec::from_iter(candidate_names::<Topic>(Project("shop"), id).take(3));
         assert_eq!(first("orders"), ["orders", "orders--shop", "orders--shop-2"]);
         assert_eq!(first("a+b")[0], "a_b--shop-69e6a3d4");
-        let longest = "n".repeat(limits::NAME_BYTES_MAX);
+        let longest = "n".repeat(crate::limits::NAME_BYTES_MAX);
         assert!(candidate_names::<Topic>(Project(&longest), &longest).all(|it| is_topic_name(&it)));
     }
 }

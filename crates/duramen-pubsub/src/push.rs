@@ -45,7 +45,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     let mut names = Vec::new();
     while timeout(limits::PUSH_INTERVAL, stopping.changed()).await.is_err() {
         // This fails while the node starts.
-        drop(node.broker.housekeeping().with_metadata(|state| {
+        drop(node.broker.metadata().read(|state| {
             if seen.replace(state.applied()) != Some(state.applied()) {
                 names = pushed_queues(state);
             }

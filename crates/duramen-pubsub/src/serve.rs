@@ -22,8 +22,8 @@ use crate::error::CallError;
 use crate::push_hosts::PushHosts;
 use crate::window::Windows;
 use crate::{
-    acknowledge, iam, inflate, pull, push, retired, schemas, seek, snapshots, stream,
-    subscriptions, topics, validation,
+    acknowledge, iam, inflate, pull, push, schemas, seek, snapshots, stream, subscriptions, topics,
+    validation,
 };
 
 /// Serves clients on a listener until `shutdown` completes and the open calls have ended.
@@ -44,8 +44,6 @@ pub fn serve<'a>(
             push_hosts,
             stopping,
         });
-        let _sweeping =
-            env.tasks.request("pubsub-sweep", retired::sweep_forever(Arc::clone(&node)));
         let pushing = env.tasks.request("pubsub-push", push::run(Arc::clone(&node)));
         let routes = AxumRouter::new().fallback_service(Router(node)).into();
         let acceptor = broker.gate().acceptor().clone();

@@ -14,7 +14,7 @@ use crate::error::{CallError, reject_used};
 use crate::labels::{self, CREATED, Changes, DEAD_TOPIC_PATH, DETACHED, EXACTLY_ONCE, RETENTION};
 use crate::names::{self, Project, SUBSCRIPTIONS, TOPICS};
 use crate::page::Page;
-use crate::{projects, retired, settings, time, topics, v1};
+use crate::{projects, settings, time, topics, v1};
 
 pub(crate) async fn create(
     call: Call,
@@ -192,9 +192,9 @@ pub(crate) async fn delete(
         return Err(CallError::new(Code::NotFound, "this is an AMQP exchange, not a subscription"));
     }
     call.broker().queues().delete_known_queue(&call.session, &queue.name, queue.id).await?;
-    call.broker().housekeeping().spread_metadata().await;
+    call.broker().metadata().spread().await;
     for topic in topics_of(&call, &queue)? {
-        retired::sweep(&call.node, &topic).await;
+        call.broker().queues().remove_if_retired(&topic).await;
     }
     Ok(())
 }

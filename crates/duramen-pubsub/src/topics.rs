@@ -68,7 +68,7 @@ pub(crate) async fn create(call: Call, topic: v1::Topic) -> Result<v1::Topic, Ca
     let earlier: Vec<Arc<Topic>> =
         call.metadata(|state| projects::created_as(state, project, id).cloned().collect())?;
     for topic in earlier {
-        retired::sweep(&call.node, &topic).await;
+        call.broker().queues().remove_if_retired(&topic).await;
     }
     let created: Arc<Topic> =
         projects::create(call, &topic.name, settings, |name, settings| async move {
@@ -136,10 +136,10 @@ pub(crate) async fn delete(call: Call, request: v1::DeleteTopicRequest) -> Resul
     if projects::has_project(&*topic)
         && call.metadata(|state| state.queues().of_topic(topic.id).next().is_some())?
     {
-        return retired::retire(&call, &topic).await;
+        return Ok(call.broker().queues().retire_topic(&call.session, &topic).await?);
     }
     call.broker().topics().delete_topic(&call.session, &topic.name, topic.id).await?;
-    call.broker().housekeeping().spread_metadata().await;
+    call.broker().metadata().spread().await;
     Ok(())
 }
 

@@ -65,8 +65,7 @@ pub(crate) async fn settings_label(
 }
 
 pub(crate) async fn mark_if_deleted(call: &Call, settings: &mut v1::SchemaSettings) {
-    let found =
-        Revisions::of(call, &call.broker().housekeeping().own_session(), &settings.schema).await;
+    let found = Revisions::of(call, &call.broker().gate().own_session(), &settings.schema).await;
     if found.is_err_and(|it| it.0.code() == Code::NotFound) {
         "_deleted-schema_".clone_into(&mut settings.schema);
     }
@@ -149,8 +148,7 @@ pub(crate) async fn check_and_mark(
     let settings: v1::SchemaSettings =
         labels::unpack(&topic.settings, SETTINGS).unwrap_or_default();
     // As at Google, a publisher needs no permission for the schema.
-    let revisions =
-        allowed_revisions(call, &call.broker().housekeeping().own_session(), &settings).await?;
+    let revisions = allowed_revisions(call, &call.broker().gate().own_session(), &settings).await?;
     let schemas: Vec<_> = revisions.iter().map(|it| Arc::clone(&it.schema)).collect();
     let messages: Vec<_> = records.iter().map(|it| it.value.clone().unwrap_or_default()).collect();
     let encoding = encoding(settings.encoding())?;

@@ -89,6 +89,17 @@ pub enum Call {
     /// Prepares a trim whose records stay in the tier. It may copy records from the given offset on.
     /// Only the leader itself makes this call. Returns [`Reply::Carried`].
     Offload(Carry, Offset),
+    /// Like [`Call::Claim`], for dead letters of any cause. This and all later calls need feature level 14.
+    Collect {
+        /// Identifies the caller.
+        claimant: u64,
+        /// How long to wait for a dead letter.
+        wait: Duration,
+        /// Skips the dead letters up to this time of death and offset.
+        after: Option<(Timestamp, Offset)>,
+    },
+    /// Ends dead letters together with their copies. Returns [`Reply::Available`]: whether there was room.
+    PassOn(Vec<Passed>),
 }
 
 /// The result of a call.
@@ -294,6 +305,23 @@ pub struct Output<D> {
     pub record: PlainRecord,
 }
 
+/// A dead letter that has been routed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Passed {
+    /// The message.
+    pub offset: Offset,
+    /// Its copies, which are sent only if it is still dead.
+    pub outputs: Vec<Output<TopicPartition>>,
+}
+
+impl Passed {
+    /// The size of the copies.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.outputs.iter().map(|it| it.record.memory_bytes()).sum()
+    }
+}
+
 /// The result of a settlement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Settled {
@@ -414,6 +442,15 @@ impl Call {
                     _ => Ok(()),
                 })
             }
+            Self::PassOn(all) => {
+                at_most("messages", all.len(), limits::CALL_MESSAGES_MAX, "items")?;
+                at_most(
+                    "messages",
+                    all.iter().map(Passed::bytes).sum(),
+                    limits::SETTLE_BYTES_MAX,
+                    "bytes",
+                )
+            }
             Self::StartJob(job) => match &job.action {
                 JobAction::MoveTo(topic) | JobAction::Resend(Resend { to: Some(topic), .. }) => {
                     at_most("topic", topic.len(), limits::TOPIC_NAME_BYTES_MAX, "bytes")
@@ -428,7 +465,10 @@ impl Call {
     #[must_use]
     pub const fn wait(&self) -> Duration {
         match self {
-            Self::Take(Take { wait, .. }) | Self::Watch(wait) | Self::Claim { wait, .. } => *wait,
+            Self::Take(Take { wait, .. })
+            | Self::Watch(wait)
+            | Self::Claim { wait, .. }
+            | Self::Collect { wait, .. } => *wait,
             Self::Demand(demand) | Self::DemandWith(demand, _) => demand.take.wait,
             Self::Session(call) => call.wait(),
             _ => Duration::ZERO,

@@ -104,6 +104,22 @@ pub const OF_LEVEL_TWELVE: [&str; 2] = [SESSIONS.name(), LEASES.name()];
 /// The topic that gets the new messages instead of workers. Needs feature level 14.
 pub const FORWARD: Key<String> = key("forward", "none", "none or the name of a topic");
 
+/// The exchange that routes dead letters. This and the following settings need feature level 14.
+pub const DEAD_EXCHANGE: Key<&str> =
+    key("dead.exchange", "none", "none or the name of an exchange; empty for the default one");
+/// The routing key in that exchange, instead of the message's own.
+pub const DEAD_ROUTING_KEY: Key<&str> = key("dead.routing.key", "none", "none or a routing key");
+/// With `on`, the queue is deleted when its last worker has left.
+pub const AUTO_DELETE: Key<&str> = key("auto.delete", "off", "off or on");
+/// The time without a use after which the queue is deleted.
+pub const IDLE_TIMEOUT: Key<Span> = key("idle.timeout", "none", "none or a duration above zero");
+/// Whether new and scheduled messages are such a use.
+pub const IDLE_SENDS: Key<&str> = key("idle.sends", "count", "count or ignore");
+/// How far a queue with [`AUTO_DELETE`] has come. The cluster writes it.
+pub const USAGE: Key<&str> = key("usage", "new", "new, consumed or lingering");
+/// The last recorded use of a temporary queue. The cluster writes it.
+pub const USED_AT: Key<i64> = key("used.at", "none", "none or milliseconds since 1970");
+
 /// Returns the topic of [`FORWARD`]. The prefix `topic:` allows one that is named `none`.
 pub fn forward_topic(settings: &BTreeMap<String, String>) -> Option<&str> {
     match FORWARD.text(settings) {

@@ -40,6 +40,7 @@ mod offset_map;
 mod outbox;
 mod partition;
 mod policy;
+mod polled_backlog;
 mod queue;
 mod records;
 mod report;
@@ -56,8 +57,8 @@ mod tests;
 pub use backup::{ExportSource, ExportedPage, ImportTarget, PageError, PageOutline};
 pub use cache_memory::CacheMemory;
 pub use call::{
-    Call, Carry, Delivery, DeliveryId, Demand, Extras, Fate, Outcome, Output, Peek, Reply, Series,
-    Settled, Settlement, Standing, Take, Taken, Ticket, WorkerReply,
+    Call, Carry, Delivery, DeliveryId, Demand, Extras, Fate, Outcome, Output, Passed, Peek, Reply,
+    Series, Settled, Settlement, Standing, Take, Taken, Ticket, WorkerReply,
 };
 pub use dispatcher::{Decisions, Definitions, Dispatcher};
 pub use error::{DecodeError, QueueError, ReadError};
@@ -68,7 +69,7 @@ pub use ledger::Totals;
 pub use ledgers::{Ledgers, Needed};
 pub use memory::MemoryQueue;
 pub use partition::{Destination, Now, Partition, Sponsor, StoredBatches};
-pub use policy::{Policy, SETTINGS, Setting, Start};
+pub use policy::{DELIVERY_SETTINGS, NODE_SETTINGS, Policy, SETTINGS, Setting, Start};
 pub use report::{Counted, Explanation, Length, Page, Peeked, Reason, Status, Summary};
 pub use routes::{Candidate, Hop, Routes, Selected};
 pub use sender::{SendOutcome, Sending};

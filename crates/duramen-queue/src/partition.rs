@@ -119,6 +119,8 @@ pub enum Sponsor<'a> {
     Forward(&'a str),
     /// The last author of a rule of the queue with this name. [`Routes::topic_for_copies`] checks the permissions.
     Rules(&'a str),
+    /// The node has checked and charged the user already.
+    Checked,
 }
 
 /// The record batches of one log entry.

@@ -7,7 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use duramen_env::planted::{Planted, is_planted};
 use duramen_record::PlainRecord;
-use duramen_types::label::DEAD_SUBSCRIPTION;
+use duramen_types::label::{DEAD_SUBSCRIPTION, WAS_POLLED, is_set};
 use duramen_types::{Offset, Timestamp};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
@@ -17,7 +17,7 @@ use crate::filter::{Field, Filter};
 use crate::format::{DeadCause, Message, State, StoredRecord};
 use crate::keys::{self, Key, Overflow};
 use crate::report::Length;
-use crate::{headers, limits};
+use crate::{headers, limits, polled_backlog};
 
 /// A setting of a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +31,27 @@ pub struct Setting {
 }
 
 /// All settings. `docs/use/queues.md` explains them.
-pub const SETTINGS: [Setting; 22] = [
+pub const SETTINGS: [Setting; DELIVERY_SETTINGS.len() + NODE_SETTINGS.len()] = {
+    let mut all = [keys::START.setting; _];
+    let (first, second) = all.split_at_mut(DELIVERY_SETTINGS.len());
+    first.copy_from_slice(&DELIVERY_SETTINGS);
+    second.copy_from_slice(&NODE_SETTINGS);
+    all
+};
+
+/// The settings that the node applies, because they reach beyond a partition.
+pub const NODE_SETTINGS: [Setting; 7] = [
+    keys::DEAD_EXCHANGE.setting,
+    keys::DEAD_ROUTING_KEY.setting,
+    keys::AUTO_DELETE.setting,
+    keys::IDLE_TIMEOUT.setting,
+    keys::IDLE_SENDS.setting,
+    keys::USAGE.setting,
+    keys::USED_AT.setting,
+];
+
+/// The settings that the dispatcher applies.
+pub const DELIVERY_SETTINGS: [Setting; 22] = [
     keys::START.setting,
     keys::LEASE.setting,
     keys::MAX_DELIVERIES.setting,
@@ -121,6 +141,8 @@ pub struct Policy {
     /// The time to live of all messages, if they have one.
     pub ttl_ms: Option<i64>,
     pub(crate) keeps_expired: bool,
+    /// See [`polled_backlog`].
+    was_polled: bool,
     /// For how long a repeated message id is a duplicate; `None` if ids are not compared.
     pub duplicate_window_ms: Option<i64>,
     pub(crate) window_start: WindowStart,
@@ -149,6 +171,8 @@ impl Policy {
     pub fn parse(queue: &str, settings: &BTreeMap<String, String>) -> Result<Self, QueueError> {
         settings.keys().try_for_each(|key| Setting::check_key(key))?;
         let get = Values(settings);
+        get.check_lifetime()?;
+        let has_exchange = keys::DEAD_EXCHANGE.text(settings) != "none";
         let dead_letters =
             get.value(keys::DEAD_LETTERS, |text| (!text.is_empty()).then_some(text))?;
         let lease = |text| duration(text).filter(|it| LEASES.contains(it));
@@ -156,7 +180,8 @@ impl Policy {
         let moves_dead_letters = keys::DEAD_RETENTION.text(settings) == keys::UNTIL_COPIED;
         let without_limit = if moves_dead_letters { keys::UNTIL_COPIED } else { keys::UNLIMITED };
         let policy = Self {
-            moves_dead_letters,
+            moves_dead_letters: moves_dead_letters && !has_exchange,
+            was_polled: is_set(settings, WAS_POLLED),
             queue: queue.to_owned(),
             forward: get.value(keys::FORWARD, |text| {
                 (!text.is_empty()).then(|| keys::forward_topic(settings).map(str::to_owned))
@@ -165,7 +190,7 @@ impl Policy {
             lease: get.value(keys::LEASE, lease)?,
             failures_max: get.value(keys::MAX_DELIVERIES, failures)?,
             retry_ms: get.value(keys::RETRY, retry)?,
-            drops_dead_letters: dead_letters == "drop",
+            drops_dead_letters: dead_letters == "drop" && !has_exchange,
             dead_letter_topic: keys::DEAD_LETTERS.topic(settings).map(str::to_owned),
             dead_retention_ms: get
                 .value(keys::DEAD_RETENTION, |text| limit(text, without_limit, CENTURY_MS))?,
@@ -250,7 +275,10 @@ impl Policy {
 
     /// Returns when the shorter of the record's and the queue's time to live ends.
     pub(crate) fn expiry(&self, stored: &StoredRecord) -> Option<Timestamp> {
-        let own = headers::ttl_ms(&stored.record);
+        let mut own = headers::ttl_ms(&stored.record);
+        if own.is_none() && self.was_polled {
+            own = polled_backlog::ttl_ms(&stored.record);
+        }
         let ttl = own.into_iter().chain(self.ttl_ms).min()?;
         let postponed = headers::postponement(&stored.record).unwrap_or(0);
         Some(stored.append_time.saturating_add_millis(ttl.saturating_add(postponed)))
@@ -314,6 +342,21 @@ impl Setting {
 struct Values<'a>(&'a BTreeMap<String, String>);
 
 impl<'a> Values<'a> {
+    /// The policy lacks these values, because a new policy restarts the leases.
+    fn check_lifetime(&self) -> Result<(), QueueError> {
+        self.check(keys::AUTO_DELETE, |text| matches!(text, "on" | "off"))?;
+        self.check(keys::IDLE_TIMEOUT, |text| {
+            text == "none" || millis(text, 1..=CENTURY_MS).is_some()
+        })?;
+        self.check(keys::IDLE_SENDS, |text| matches!(text, "count" | "ignore"))?;
+        self.check(keys::USAGE, |text| matches!(text, "new" | "consumed" | "lingering"))?;
+        self.check(keys::USED_AT, |text| text == "none" || text.parse::<i64>().is_ok())
+    }
+
+    fn check<K>(&self, key: Key<K>, is_valid: fn(&str) -> bool) -> Result<(), QueueError> {
+        self.value(key, |text| is_valid(text).then_some(text)).map(drop)
+    }
+
     fn value<K, T>(
         &self,
         key: Key<K>,

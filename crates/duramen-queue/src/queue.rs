@@ -35,7 +35,7 @@ use std::time::Duration;
 
 use duramen_types::{LedgerId, Offset};
 
-use self::claim::Claims;
+use self::claim::{Claims, Scope};
 use self::forward::Forwarder;
 use self::locks::Locks;
 use self::messages::Messages;
@@ -151,9 +151,12 @@ impl Queue {
                 return self.request(round, ticket, Request::new(it, extras));
             }
             Call::Claim { claimant, wait } => {
-                self.claims.add(ticket, claimant, round.now.monotonic.saturating_add(wait));
-                return Ok(None);
+                return self.claim(round, ticket, claimant, wait, Scope::Expired);
             }
+            Call::Collect { claimant, wait, after } => {
+                return self.claim(round, ticket, claimant, wait, Scope::After(after));
+            }
+            Call::PassOn(all) => Reply::Available(mover::pass_on(&mut self.messages, round, all)),
             Call::Discard { claimant, offsets } => {
                 self.claims.discard(&mut self.messages, round, claimant, &offsets)
             }
@@ -212,6 +215,18 @@ impl Queue {
         request: Request,
     ) -> Result<Option<Reply>, CallError> {
         self.waiters.add(&mut self.messages, round, ticket, request)?;
+        Ok(None)
+    }
+
+    fn claim(
+        &mut self,
+        round: &Round<'_>,
+        ticket: Ticket,
+        claimant: u64,
+        wait: Duration,
+        scope: Scope,
+    ) -> Result<Option<Reply>, CallError> {
+        self.claims.add(ticket, claimant, round.now.monotonic.saturating_add(wait), scope);
         Ok(None)
     }
 

@@ -8,7 +8,8 @@ use duramen_types::{Timestamp, parse_duration, parse_size, parse_stored_duration
 
 use crate::error::QueueError;
 use crate::keys::{
-    DEAD_RETENTION, DEDUP_WINDOW, LEASE, MAX_LENGTH_BYTES, RETRY, START, Span, TTL, WORKER_TIMEOUT,
+    DEAD_RETENTION, DEDUP_WINDOW, IDLE_TIMEOUT, LEASE, MAX_LENGTH_BYTES, RETRY, START, Span, TTL,
+    WORKER_TIMEOUT,
 };
 use crate::limits::SETTING_BYTES_MAX;
 
@@ -20,7 +21,7 @@ pub fn durations<'a>(key: &str, value: &'a str) -> Vec<&'a str> {
     if key == RETRY.name() {
         return value.split(SEPARATORS).filter(|it| !it.is_empty()).collect();
     }
-    let is_duration = [LEASE, TTL, DEAD_RETENTION, DEDUP_WINDOW, WORKER_TIMEOUT]
+    let is_duration = [LEASE, TTL, DEAD_RETENTION, DEDUP_WINDOW, WORKER_TIMEOUT, IDLE_TIMEOUT]
         .iter()
         .any(|it| it.name() == key);
     Vec::from_iter(is_duration.then(|| value.trim()))

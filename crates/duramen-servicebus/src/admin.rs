@@ -60,7 +60,7 @@ async fn try_answer(node: &Node, mut request: Request) -> Reply {
         Err(error) => return Ok(node.reject(error)),
     };
     grant.session.requests().admit(1).await?;
-    persist(|| node.broker.housekeeping().refresh_metadata()).await?;
+    persist(|| node.broker.metadata().refresh()).await?;
     node.check_level()?;
     let _charge = node.charge(xml::memory_bytes(&body)?)?;
     let call = Call { node, user: &grant.session, grant: &grant, request: &request, body: &body };

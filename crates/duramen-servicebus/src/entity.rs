@@ -60,7 +60,7 @@ pub(crate) fn check_status(settings: &Settings, act: &str) -> Result<(), Failure
 impl Node {
     /// Returns a path in lower case. A queue or topic that another protocol has created keeps its case.
     pub(crate) fn name_of(&self, path: &str) -> String {
-        let name = self.broker.housekeeping().with_metadata(|state| name_of(state, path));
+        let name = self.broker.metadata().read(|state| name_of(state, path));
         name.unwrap_or_else(|_| path.to_ascii_lowercase())
     }
 }

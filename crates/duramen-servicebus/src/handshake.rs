@@ -79,7 +79,7 @@ async fn log_in(node: &Node, remote: &Remote, init: SaslInit) -> Result<Session,
 fn open(node: &Node, theirs: &Open) -> Open {
     let properties = [("product", "Duramen"), ("version", env!("CARGO_PKG_VERSION"))];
     Open {
-        container_id: format!("duramen-{}", node.broker.housekeeping().node_id()),
+        container_id: format!("duramen-{}", node.broker.peers().node_id()),
         hostname: None,
         max_frame_size: MaxFrameSize(limits::FRAME_BYTES_MAX),
         channel_max: ChannelMax(theirs.channel_max.0.min(limits::LINKS_MAX - 1)),

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use duramen_auth::Mode;
-use duramen_broker::{Broker, BrokerError, Turns};
+use duramen_broker::{Broker, BrokerError};
 use duramen_env::Env;
 use duramen_net::{Account, Charge};
 use duramen_types::FeatureLevel;
@@ -17,7 +17,7 @@ pub(crate) struct Node {
     pub(crate) broker: Arc<Broker>,
     pub(crate) creates_entities: bool,
     pub(crate) rules: rules::Cache,
-    pub(crate) turns: Turns,
+
     memory: Arc<Mutex<Charge>>,
 }
 
@@ -29,7 +29,7 @@ impl Node {
             broker: Arc::clone(broker),
             creates_entities,
             rules: rules::Cache::default(),
-            turns: Turns::default(),
+
             memory: Arc::new(Mutex::new(Account::open(broker.client_memory()).empty())),
         }
     }
@@ -53,10 +53,7 @@ impl Node {
     }
 
     pub(crate) fn check_level(&self) -> Result<(), Failure> {
-        let checked = self
-            .broker
-            .housekeeping()
-            .with_metadata(|state| state.require(FeatureLevel::TWELVE))?;
+        let checked = self.broker.metadata().read(|state| state.require(FeatureLevel::TWELVE))?;
         Ok(checked.map_err(BrokerError::from)?)
     }
 }

@@ -19,10 +19,7 @@ use crate::node::Node;
 impl Node {
     /// Pays a request for each full slice of some work, and lets other tasks run. Returns the rest.
     pub(crate) async fn pay_slices(&self, payer: &Session, work: usize) -> usize {
-        if work >= SLICE_WORK {
-            payer.requests().pay(work / SLICE_WORK).await;
-            self.turns.wait(payer.name()).await;
-        }
+        payer.pay_slices(work / SLICE_WORK).await;
         work % SLICE_WORK
     }
 }

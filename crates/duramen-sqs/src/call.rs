@@ -31,7 +31,7 @@ impl Call {
 
     /// Opens a queue with all earlier changes of its attributes.
     pub(crate) async fn open_fresh(&self, name: &str) -> Result<Queue, Failure> {
-        self.broker.housekeeping().refresh_metadata().await?;
+        self.broker.metadata().refresh().await?;
         self.open(name).await
     }
 

@@ -94,7 +94,7 @@ impl Call {
     }
 
     fn has_jobs(&self) -> bool {
-        self.broker.housekeeping().level() >= FeatureLevel::FOURTEEN
+        self.broker.metadata().level() >= FeatureLevel::FOURTEEN
     }
 
     pub(crate) async fn start_move(

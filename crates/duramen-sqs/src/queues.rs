@@ -68,7 +68,7 @@ impl Call {
         let Some(target) = keys::DEAD_LETTERS.topic(set) else {
             return Ok(());
         };
-        self.broker.housekeeping().refresh_metadata().await?;
+        self.broker.metadata().refresh().await?;
         match self.open_for_sending(target).await {
             Ok(queue)
                 if queue

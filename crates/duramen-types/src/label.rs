@@ -18,6 +18,9 @@ pub const PUSH_ENDPOINT: &str = "label.pubsub.push.endpoint";
 /// Of a queue: `PROJECT/SUBSCRIPTION`, for the attributes that Pub/Sub adds to dead letters.
 pub const DEAD_SUBSCRIPTION: &str = "label.pubsub.dead.source";
 
+/// Of an AMQP queue: its backlog may have times to live that only listeners have applied.
+pub const WAS_POLLED: &str = "label.amqp.was-polled";
+
 /// Of a topic: Pub/Sub has deleted it. A node removes it when its queues are empty.
 pub const RETIRED: &str = "label.pubsub.deleted";
 

@@ -81,6 +81,7 @@ pub(super) async fn open(env: &Env, dir: &Path) -> Outcome<(Arc<Broker>, Arc<dyn
             assignor: &duramen_group::UniformSticky,
         },
         rules: None,
+        exchange_format: None,
         compaction_bytes_per_second: 0,
         tier: None,
     };

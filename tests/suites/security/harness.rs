@@ -170,6 +170,7 @@ async fn serve(
             assignor: &duramen_group::UniformSticky,
         },
         rules: None,
+        exchange_format: None,
         compaction_bytes_per_second: 0,
         tier: None,
     };

@@ -39,9 +39,12 @@ const CALLS: [(&str, &[&str]); 12] = [
         "own_session",
         &[
             "duramen-broker/src/access/session.rs",
-            "duramen-broker/src/housekeeping.rs",
+            "duramen-broker/src/queues/retired.rs",
+            // These store records with it, and delete only a queue that has lost its topic.
+            "duramen-broker/src/queues/courier.rs",
+            "duramen-broker/src/queues/delays.rs",
+            // Only reads and returns messages with it.
             "duramen-amqp/src/node.rs",
-            "duramen-pubsub/src/retired.rs",
             // Only reads schemas with it.
             "duramen-pubsub/src/validation.rs",
             // Only sets labels with it, for a client that may create or delete the queue.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use amq_protocol::protocol::basic::{self, AMQPMethod as Basic};
 use amq_protocol::protocol::queue;
 use amq_protocol::types::AMQPValue;
-use duramen_broker::{Operation, ReceiveRequest, Received, Session};
+use duramen_broker::{Operation, ReceiveRequest, Received, Session, Taking};
 use duramen_env::TaskHandle;
 use duramen_net::{Account, Charge};
 use duramen_queue::Outcome;
@@ -22,7 +22,6 @@ use crate::deliveries::{ConsumerId, Deliveries, Ended, Lease, ready_messages};
 use crate::error::{Code, Failure};
 use crate::format::{Content, short};
 use crate::labels::{DELIVERY_LIMIT, Declared};
-use crate::lingering::Taking;
 use crate::message::Message;
 use crate::node::client::Client;
 use crate::node::{Node, with_retries};
@@ -80,7 +79,9 @@ impl Channel {
             name => name.to_owned(),
         };
         let queue = client.open_queue(Operation::Read, &name).await?;
-        let counted = node.add_consumer(&queue, consume.exclusive).await?;
+        let counted =
+            with_retries(|| node.broker.queues().add_consumer(&queue.0, consume.exclusive)).await?;
+        let counted = counted.ok_or_else(|| Failure::in_exclusive_use(queue.local_name()))?;
         node.expire_messages(&client.session(), &queue);
 
         let (id, (stop, stopped)) = (node.env.random.next_u64(), watch::channel(false));
@@ -105,7 +106,7 @@ impl Channel {
                 .leave(&node.own, feed.queue.name(), &feed.request(1).take.worker)
                 .await;
             let taking = if feed.needs_ack { Taking::Acknowledged } else { Taking::Unacknowledged };
-            Box::pin(counted.remove(taking)).await;
+            node.broker.queues().remove_consumer(counted, taking).await;
             if feed.stopping().now_or_never().is_none() {
                 tokio::select! {
                     _ = ended.send(Ended { id, result }) => {}
@@ -163,7 +164,7 @@ impl Channel {
             let reason = format!("the channel holds {} messages", limits::UNACKNOWLEDGED_MAX);
             return Err(Code::PreconditionFailed.because(reason));
         }
-        node.note_use(&queue).await?;
+        with_retries(|| node.broker.queues().note_use(&queue.0)).await?;
         self.client.session().reads().wait().await;
         let request = ready_messages(session, self.client.owner.connection, 1, None);
         let found = self.deliver_one(&queue, &request, no_ack).await;

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use amq_protocol::protocol::basic::{self, AMQPMethod as Basic};
 use amq_protocol::types::ShortString;
 use duramen_auth::Mode;
-use duramen_broker::{Operation, Resource, Session};
+use duramen_broker::{Operation, Resource, Session, Work};
 use duramen_env::planted::{Planted, is_planted};
 use duramen_topology::names::exchange_queue;
 
@@ -17,7 +17,6 @@ use crate::format::{Content, decode_properties, short, split_header};
 use crate::labels::topic_name;
 use crate::limits;
 use crate::message::Message;
-use crate::meter::Meter;
 use crate::queues::DIRECT_REPLY_TO;
 use crate::reader::Command;
 use crate::routing::batch::Batch;
@@ -54,14 +53,14 @@ impl Channel {
         let (node, session) = (&client.node, &client.session());
         session.writes().wait().await;
         let (mut batch, mut added) = (Batch::default(), Vec::new());
-        let (mut meter, mut routed) = (Meter::new(node, session), Ok(()));
+        let (mut work, mut routed) = (Work::new(session), Ok(()));
         let mut sent = 0;
         while routed.is_ok()
             && batch.copies < limits::BATCH_COPIES
             && let Some((method, command)) = progress.rest.next()
         {
             sent += command.method.len() + command.header.len() + command.body.len();
-            let adding = self.add(session, &mut batch, &method, &command, &mut meter).await;
+            let adding = self.add(session, &mut batch, &method, &command, &mut work).await;
             routed = adding
                 .map(|is_routed| added.push((method.mandatory && !is_routed, method, command)));
         }
@@ -73,7 +72,7 @@ impl Channel {
         }
         let blocked = OnceLock::new();
         let failures = batch
-            .store(node, session, &|| {
+            .store(&client, session, &|| {
                 blocked.get_or_init(|| client.block());
             })
             .await;
@@ -124,10 +123,10 @@ impl Channel {
         batch: &mut Batch,
         method: &basic::Publish,
         command: &Command,
-        meter: &mut Meter<'_>,
+        work: &mut Work<'_>,
     ) -> Result<bool, Failure> {
         let (node, host) = (&self.client.node, &self.client.host);
-        meter.spend(command.header.len()).await;
+        work.spend(command.header.len()).await;
         let message = self.decode(method, command)?;
         if message.exchange.is_empty() {
             for topic in
@@ -143,17 +142,18 @@ impl Channel {
             }
         }
         let needs_fresh_metadata = method.mandatory || self.wants_outcome();
-        let mut queues = node.find_queues(host, &message, needs_fresh_metadata, meter).await?;
+        let mut queues = node.find_queues(host, &message, needs_fresh_metadata, work).await?;
         if queues.is_none() {
             node.refresh().await?;
-            queues = node.find_queues(host, &message, needs_fresh_metadata, meter).await?;
+            queues = node.find_queues(host, &message, needs_fresh_metadata, work).await?;
         }
         let mut queues = queues.ok_or_else(|| Failure::no_exchange(&message.exchange))?;
-        if queues.is_empty() && !method.mandatory {
-            queues.extend(node.find_lingering(host, &message)?);
+        if queues.routes.is_empty() && !method.mandatory {
+            queues.routes.extend(node.find_lingering(host, &message)?);
         }
-        batch.add(node, session, message, &queues)?;
-        Ok(!queues.is_empty())
+        let is_routed = !queues.routes.is_empty();
+        batch.add(node, session, message, queues)?;
+        Ok(is_routed)
     }
 
     fn decode(&self, method: &basic::Publish, command: &Command) -> Result<Message, Failure> {

@@ -11,7 +11,6 @@ use super::{Answer, Call, Reply};
 use crate::error::{Code, Failure};
 use crate::node::client::Client;
 use crate::node::with_retries;
-use crate::removal::Removal;
 
 /// The version whose API this is. With a later one, clients would set policies for delivery limits.
 pub(super) const VERSION: &str = "3.13.0";
@@ -40,7 +39,7 @@ impl Call {
             }
             ("GET", ["aliveness-test", host]) => {
                 self.scope(&[host]).await?;
-                self.node.broker.housekeeping().refresh_metadata().await?;
+                self.node.broker.metadata().refresh().await?;
                 Reply::Json(json!({"status": "ok"}))
             }
             ("GET", ["vhosts"]) => Reply::List(self.hosts()?),
@@ -77,7 +76,7 @@ impl Call {
             "management_version": VERSION,
             "duramen_version": env!("CARGO_PKG_VERSION"),
             "cluster_name": "duramen",
-            "node": format!("duramen@{}", self.node.broker.housekeeping().node_id()),
+            "node": format!("duramen@{}", self.node.broker.peers().node_id()),
             "rates_mode": "none",
             "disable_stats": false,
             "message_stats": {},
@@ -114,17 +113,21 @@ impl Call {
         tracing::info!(host, "deleting a virtual host");
         node.refresh().await?;
         let own = node.all_known()?.filter(|it| names::host(it.name()) == host);
-        let removals = own.map(|it| Removal::requested(&it)).collect();
-        for removal in node.broker.housekeeping().confirm(removals).await? {
-            client.authorize(Operation::Delete, removal.queue.name())?;
-            with_retries(|| node.delete_queue(session, &removal, false)).await?;
+        for queue in own.collect::<Vec<_>>() {
+            with_retries(|| node.broker.queues().delete_with_topics(session, &queue.0)).await?;
         }
         client.change(Change::DeleteHost(host.to_owned())).await.map(|()| Reply::Done)
     }
 
     fn clients(&self, operation: Operation) -> Result<Vec<Arc<Client>>, Failure> {
         self.request.session.authorize(operation, Resource::Cluster)?;
-        Ok(self.node.usage.clients().into_iter().filter(|it| it.failure().is_none()).collect())
+        Ok(self
+            .node
+            .connections
+            .clients()
+            .into_iter()
+            .filter(|it| it.failure().is_none())
+            .collect())
     }
 }
 

@@ -56,11 +56,14 @@ impl Call {
         self.request.session.requests().pay(queues.len() / limits::TOPICS_IN_PARALLEL).await;
         let deadline = tokio::time::Instant::now() + limits::COUNT_WAIT;
         let mut calls = Vec::new();
-        for (census, queue) in self.node.census(&queues).await.into_iter().zip(queues) {
+        let stored: Vec<_> = queues.iter().map(|it| it.0.clone()).collect();
+        for (consumers, queue) in
+            self.node.broker.queues().known_consumers(&stored).await.into_iter().zip(queues)
+        {
             calls.push(async move {
                 let mut value = format::of_queue(&queue);
                 value["exclusive"] = queue.owner().is_some().into();
-                value["consumers"] = census.known.all.into();
+                value["consumers"] = consumers.into();
                 value["effective_policy_definition"] = json!({});
                 value["state"] = "down".into();
                 let counting = self.node.count_messages(&self.request.session, &queue);

@@ -82,7 +82,7 @@ impl Client {
             login: watch::Sender::new(agreement.session.self_metered()),
             host: agreement.host,
             owner: Holder {
-                node: node.broker.housekeeping().node_id(),
+                node: node.broker.peers().node_id(),
                 connection: node.env.random.next_u64(),
             },
             outbox: Outbox::new(agreement.frame_bytes),

@@ -1,124 +1,109 @@
-//! Collects routed messages, and stores a copy in each of their queues.
+//! Collects published messages, and translates their properties into the terms of each copy.
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use amq_protocol::types::AMQPValue;
 use duramen_broker::labels::amqp::REJECT_TO_EXCHANGE;
-use duramen_broker::{OnBlocked, Operation, PlainRecord, Resource, Session};
-use duramen_queue::headers::{IMMEDIATE, POSTPONE, PRIORITY, TTL};
-use duramen_queue::keys;
-use duramen_types::QueueId;
-use futures::StreamExt as _;
+use duramen_broker::{
+    Copies, DeadLetter, OnBlocked, Operation, PlainRecord, Recipient, Resource, Route, Routed,
+    Session, Terms,
+};
+use duramen_queue::DeadCause;
 
-use super::Route;
-use super::dead_letters::{Cause, DeadLetter};
-use crate::error::{Code, Failure, ignore_missing};
+use crate::error::{Code, Failure};
 use crate::format::as_integer;
 use crate::labels::{Declared, OVERFLOW, topic_name};
-use crate::limits;
 use crate::message::Message;
+use crate::node::client::Client;
 use crate::node::{Node, with_retries};
 
-/// The header with the milliseconds that a message waits after a delaying exchange.
+/// The header with the milliseconds that a message waits at a delaying exchange.
 const DELAY: &str = "x-delay";
+
+/// While it waits: the exchanges that route it afterwards, one in each line.
+pub(super) const DELAYED_BY: &str = "amqp-delayed-by";
 
 /// Messages, and the queues that receive them.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
-    items: Vec<Item>,
+    routed: Copies,
+    /// The messages that are routed later, each with its index and its delay.
+    delayed: Vec<(usize, (PlainRecord, i64))>,
     /// The size of all copies. A message without a queue counts once.
     pub(crate) bytes: usize,
     /// The number of all copies.
     pub(crate) copies: usize,
-    /// By queue and level of priority.
-    targets: BTreeMap<(QueueId, usize), Target>,
-}
-
-#[derive(Debug)]
-struct Item {
-    record: PlainRecord,
-    ttl_ms: Option<u64>,
-    delay_ms: Option<i64>,
-    priority: u8,
-}
-
-#[derive(Debug)]
-struct Target {
-    queue: Declared,
-    /// Whether one leader knows all consumers that wait.
-    has_one_leader: bool,
-    /// The indexes of its items, and whether they are delayed.
-    copies: Vec<(usize, bool)>,
 }
 
 impl Batch {
     /// Adds a message for some queues. Nothing is added unless the caller may write to all.
     pub(crate) fn add(
         &mut self,
-        node: &Arc<Node>,
+        node: &std::sync::Arc<Node>,
         session: &Session,
         mut message: Message,
-        routes: &[Route],
+        Routed { mut routes, delays }: Routed,
     ) -> Result<(), Failure> {
-        let (ttl_ms, priority) = (message.ttl_ms()?, message.properties.priority().unwrap_or(0));
-        let key = |route: &Route| (route.queue.id(), route.queue.level(priority));
-        for route in routes {
-            if let Entry::Vacant(vacant) = self.targets.entry(key(route)) {
-                vacant.insert(Target::open(node, session, &route.queue, key(route).1)?);
+        let timestamp = node.env.clock.now();
+        let mut delayed = None;
+        if !node.has_level_fourteen() {
+            routes
+                .iter()
+                .for_each(|it| node.start_expirer(Some(session), &Declared(it.queue.clone())));
+        } else if !delays.is_empty()
+            && let Some(millis) = take_delay(&mut message)
+        {
+            // The publisher should learn of a missing permission now.
+            for route in routes.extract_if(.., |it| it.is_delayed) {
+                session.authorize(
+                    Operation::Write,
+                    Resource::Topic(&topic_name(&route.queue.name, 0)),
+                )?;
             }
+            let mut record = PlainRecord { timestamp, ..message.to_record()? };
+            record.set_header(DELAYED_BY, delays.join("\n"));
+            delayed = Some((self.routed.records().len(), (record, millis)));
         }
-        let is_delayed = routes.iter().any(|route| route.is_delayed);
-        let delay_ms = is_delayed.then(|| take_delay(&mut message)).flatten();
-        message.remove_header("BCC");
-        let record = PlainRecord { timestamp: node.env.clock.now(), ..message.to_record()? };
-        for route in routes {
-            self.targets
-                .entry(key(route))
-                .and_modify(|it| it.copies.push((self.items.len(), route.is_delayed)));
-        }
-        self.bytes += record.memory_bytes() * routes.len().max(1);
-        self.copies += routes.len();
-        self.items.push(Item { record, ttl_ms, delay_ms, priority });
+        let (record, recipients) = seal(message, routes)?;
+        let copies = recipients.len() + usize::from(delayed.is_some());
+        let bytes =
+            record.memory_bytes() * copies.max(1) + delays.iter().map(String::len).sum::<usize>();
+        node.broker.queues().add_copies(
+            session,
+            &mut self.routed,
+            PlainRecord { timestamp, ..record },
+            &recipients,
+        )?;
+        self.delayed.extend(delayed);
+        self.bytes += bytes;
+        // The name of an exchange takes as much memory as several copies.
+        self.copies += copies + 8 * delays.len();
         Ok(())
-    }
-
-    /// Returns the topics whose permissions the copies need.
-    pub(crate) fn topics(&self) -> impl Iterator<Item = String> {
-        self.targets.iter().map(|((_, level), it)| topic_name(it.queue.name(), *level))
     }
 
     /// Removes the copies for which a queue has no room, and returns their messages' indexes.
     pub(crate) async fn reject_overflow(
         &mut self,
-        node: &Arc<Node>,
+        node: &Node,
         session: &Session,
     ) -> Result<BTreeSet<usize>, Failure> {
         let mut rejected = BTreeSet::new();
-        for Target { queue, copies, .. } in self.targets.values_mut() {
-            if !keys::rejects_overflow(&queue.0.settings) {
-                continue;
-            }
-            let mut room =
+        for queue in self.routed.limited_queues() {
+            let queue = Declared(queue);
+            let room =
                 match with_retries(|| node.broker.queues().room(&node.own, queue.name())).await {
                     Err(failure) if failure.code == Code::NotFound => continue,
                     room => room?,
                 };
-            let record = |index: usize| &self.items[index].record;
-            let bytes = |index| record(index).value.as_ref().map_or(0, |body| body.len() as u64);
-            let excess: Vec<_> = copies
-                .extract_if(.., |it| !room.try_subtract(bytes(it.0)))
-                .map(|it| it.0)
-                .collect();
+            let excess = self.routed.limit(queue.id(), room);
             if queue.label(OVERFLOW) == Some(REJECT_TO_EXCHANGE) {
                 let dead = excess.iter().map(|index| DeadLetter {
-                    record: record(*index).clone(),
+                    record: self.routed.records()[*index].clone(),
                     id: String::new(),
-                    cause: Cause::Overflow,
+                    cause: DeadCause::Overflow,
                 });
                 let dead = dead.collect();
-                Box::pin(node.store_dead_letters(session, queue, dead)).await?;
+                node.store_dead_letters(session, &queue, dead).await?;
             }
             rejected.extend(excess);
         }
@@ -127,42 +112,58 @@ impl Batch {
 
     /// Stores all copies. Returns the error of each message that lacks a copy.
     pub(crate) async fn store(
-        &self,
-        node: &Node,
+        mut self,
+        client: &Client,
         session: &Session,
         on_blocked: OnBlocked<'_>,
     ) -> BTreeMap<usize, Failure> {
-        let (mut calls, mut largest) = (Vec::new(), 1);
-        for (&(_, level), target) in self.targets.iter().filter(|(_, it)| !it.copies.is_empty()) {
-            largest = largest
-                .max(target.copies.iter().map(|it| self.items[it.0].record.memory_bytes()).sum());
-            calls.push(async move {
-                let records = target
-                    .copies
-                    .iter()
-                    .map(|&(index, is_delayed)| target.copy(&self.items[index], is_delayed))
-                    .collect();
-                let storing = node.broker.queues().store_admitted(
-                    session,
-                    &target.queue.0,
-                    level,
-                    records,
-                    on_blocked,
-                );
-                // Messages for a queue that was deleted after routing are dropped.
-                (target, ignore_missing(storing.await))
-            });
+        let queues = client.node.broker.queues();
+        let mut errors = queues.store_copies(session, &mut self.routed, on_blocked).await;
+        let (indexes, delayed): (Vec<_>, Vec<_>) = self.delayed.into_iter().unzip();
+        if !delayed.is_empty()
+            && let Err(error) =
+                queues.store_delayed(session, &client.host, delayed, on_blocked).await
+        {
+            errors.push((error, indexes));
         }
-        let parallel = (limits::STORING_BYTES / largest).clamp(1, limits::TOPICS_IN_PARALLEL);
-        let mut results = futures::stream::iter(calls).buffer_unordered(parallel);
         let mut failures = BTreeMap::new();
-        while let Some((target, result)) = results.next().await {
-            if let Err(failure) = result {
-                failures.extend(target.copies.iter().map(|(index, _)| (*index, failure.clone())));
-            }
+        for (error, indexes) in errors {
+            let mut failure = Failure::from(error);
+            // The queue for delayed messages was idle, and has just been deleted.
+            failure.is_temporary |= failure.code == Code::NotFound;
+            failures.extend(indexes.into_iter().map(|index| (index, failure.clone())));
         }
         failures
     }
+}
+
+/// Returns the record of a message, and how each queue delivers it. A remaining delay passes in the queues.
+pub(super) fn seal(
+    mut message: Message,
+    routes: Vec<Route>,
+) -> Result<(PlainRecord, Vec<Recipient>), Failure> {
+    let ttl_ms = message.ttl_ms()?;
+    let priority = message.properties.priority().unwrap_or(0);
+    let delay_ms =
+        if routes.iter().any(|it| it.is_delayed) { take_delay(&mut message) } else { None };
+    message.remove_header("BCC");
+    let recipients = routes.into_iter().map(|route| {
+        let queue = Declared(route.queue);
+        let mut terms = Terms { priority, ..Terms::default() };
+        if route.is_delayed {
+            terms.postpone_ms = delay_ms.unwrap_or(0);
+        }
+        // A polled queue would drop an expired message that the listener must dead-letter.
+        if let Some(millis) = queue.ttl_ms(ttl_ms)
+            && !queue.is_polled()
+        {
+            terms.ttl_ms = millis;
+            terms.is_immediate =
+                terms.postpone_ms == 0 && [ttl_ms, queue.unenforced_ttl_ms()].contains(&Some(0));
+        }
+        Recipient { level: queue.level(priority), queue: queue.0, terms }
+    });
+    Ok((message.to_record()?, recipients.collect()))
 }
 
 /// Returns the delay of a message. As in RabbitMQ, it becomes negative, so it applies only once.
@@ -176,57 +177,4 @@ fn take_delay(message: &mut Message) -> Option<i64> {
         i32::try_from(-millis).map_or(AMQPValue::LongLongInt(-millis), AMQPValue::LongInt),
     );
     Some(millis)
-}
-
-impl Target {
-    fn open(
-        node: &Arc<Node>,
-        session: &Session,
-        queue: &Declared,
-        level: usize,
-    ) -> Result<Self, Failure> {
-        let name = topic_name(queue.name(), level);
-        session.authorize(Operation::Write, Resource::Topic(&name))?;
-        let topic = node.known_topic(&name).filter(|it| queue.0.topics.contains_key(&it.id));
-        // The queue may have been deleted since the message was routed.
-        if topic.is_none()
-            && queue.0.holder.is_none()
-            && node.known_queue(queue.name())?.is_some_and(|it| it.id() == queue.id())
-        {
-            return Err(Code::PreconditionFailed.because(format!(
-                "queue '{}' does not read the topic '{name}'",
-                queue.local_name()
-            )));
-        }
-        node.expire_messages(session, queue);
-        let is_single =
-            queue.0.topics.len() <= 1 && topic.is_none_or(|it| it.partitions.len() == 1);
-        Ok(Self {
-            queue: queue.clone(),
-            has_one_leader: is_single && node.has_level_nine(),
-            copies: Vec::new(),
-        })
-    }
-
-    fn copy(&self, item: &Item, is_delayed: bool) -> PlainRecord {
-        let (queue, mut record) = (&self.queue, item.record.clone());
-        let delay_ms = item.delay_ms.filter(|_| is_delayed);
-        if let Some(millis) = delay_ms {
-            record.set_header(POSTPONE, millis.to_string());
-        }
-        if item.priority > 0 && queue.has(keys::MAX_PRIORITY.name()) {
-            record.set_header(PRIORITY, item.priority.to_string());
-        }
-        let is_zero = || [item.ttl_ms, queue.unenforced_ttl_ms()].contains(&Some(0));
-        match queue.ttl_ms(item.ttl_ms) {
-            // The queue would drop an expired message that the listener must dead-letter.
-            Some(_) if queue.is_polled() => {}
-            Some(_) if is_zero() && self.has_one_leader && delay_ms.is_none() => {
-                record.set_header(IMMEDIATE, "")
-            }
-            Some(millis) => record.set_header(TTL, millis.to_string()),
-            None => {}
-        }
-        record
-    }
 }

@@ -13,6 +13,7 @@ use duramen_types::MetadataIndex;
 use super::authorize::{Caller, Guard, Operation, Resource};
 use super::logins::Logins;
 use super::serving_node::{ServingNode, shown};
+use super::turns::Turns;
 use crate::error::BrokerError;
 
 /// Admits the calls of all listeners.
@@ -22,6 +23,7 @@ pub struct Gate {
     pub(crate) options: NodeOptions,
     pub(crate) guard: Arc<Guard>,
     pub(crate) logins: Logins,
+    pub(super) turns: Turns,
     pub(crate) lifecycle: Lifecycle,
     /// An `Arc<ServingNode>`, whose type is hidden for the same reason as in [`Lifecycle`].
     serving: OnceLock<Box<dyn Any + Send + Sync>>,
@@ -40,6 +42,7 @@ impl Gate {
             options,
             guard,
             logins: Logins::new(env),
+            turns: Turns::default(),
             lifecycle,
             serving: OnceLock::new(),
         };

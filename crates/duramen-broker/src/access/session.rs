@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::ops::Deref;
 use std::sync::Arc;
 
-use duramen_auth::{Identity, Mode, Proof, QuotaKind};
+use duramen_auth::{Identity, Mode, Owner, Proof, QuotaKind};
 use duramen_boxed::boxed;
 use duramen_types::Timestamp;
 
@@ -61,8 +61,16 @@ impl Gate {
         Session { gate: Arc::clone(self), caller, is_self_metered: false }
     }
 
-    /// Returns the session of this node, which has all permissions.
-    pub(crate) fn own_session(self: &Arc<Self>) -> Session {
+    /// Returns a session with the current permissions and quotas of a setting's owner.
+    #[must_use]
+    pub fn owner_session(self: &Arc<Self>, owner: &Owner) -> Session {
+        self.session(Caller::of_owner(owner))
+    }
+
+    /// Returns the session of this node, which has all permissions. A listener must not use it to do for a
+    /// client what the client may not do itself.
+    #[must_use]
+    pub fn own_session(self: &Arc<Self>) -> Session {
         let name = format!("node:{}", self.options.id);
         let proof = Proof::Node(Timestamp::from_millis(i64::MAX));
         self.session(Caller::new(Identity { name, proof }, Ipv4Addr::LOCALHOST.into()))
@@ -138,6 +146,15 @@ impl Session {
     #[must_use]
     pub fn requests(&self) -> Meter<'_> {
         Meter::new(&self.gate.guard, self, QuotaKind::Requests)
+    }
+
+    /// Pays a request for each slice of long work, and lets other tasks run. The tasks of one user take
+    /// turns, so more of them do not get more of a thread.
+    pub async fn pay_slices(&self, slices: usize) {
+        if slices > 0 {
+            self.requests().pay(slices).await;
+            self.gate.turns.wait(self.name()).await;
+        }
     }
 
     /// Returns the meter of the bytes that the caller writes.

@@ -8,7 +8,7 @@ const LOCKS: usize = 64;
 
 /// The locks at which the channels of each user wait for their next slice.
 #[derive(Debug)]
-pub struct Turns([Mutex<()>; LOCKS]);
+pub(crate) struct Turns([Mutex<()>; LOCKS]);
 
 impl Default for Turns {
     fn default() -> Self {
@@ -18,7 +18,7 @@ impl Default for Turns {
 
 impl Turns {
     /// Lets the other tasks run once, after the user's channels that have waited longer.
-    pub async fn wait(&self, user: &str) {
+    pub(crate) async fn wait(&self, user: &str) {
         let index = xxh3_64(user.as_bytes()) % LOCKS as u64;
         let _turn = self.0[usize::try_from(index).unwrap_or(0)].lock().await;
         tokio::task::yield_now().await;

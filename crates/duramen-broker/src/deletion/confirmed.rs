@@ -10,7 +10,7 @@ use crate::access::serving_node::ServingNode;
 use crate::error::BrokerError;
 
 /// A planned deletion. It contains its bound, and the settings from which it was derived.
-pub trait Deletion {
+pub(crate) trait Deletion {
     /// Whether this metadata allows the deletion. Must not read the clock or the log: records that
     /// became due after the plan was made may be protected by a setting that is newer than `state`.
     fn is_allowed(&self, state: &State) -> bool;
@@ -18,7 +18,7 @@ pub trait Deletion {
 
 /// A deletion that the cluster's metadata allowed at some time after it was planned.
 #[derive(Debug)]
-pub struct Confirmed<D>(D);
+pub(crate) struct Confirmed<D>(D);
 
 impl<D> Deref for Confirmed<D> {
     type Target = D;

@@ -38,16 +38,19 @@ impl Dispatch {
                 Ok(Answer::CleanOffset(handle.map_or(Offset::ZERO, |it| it.group.clean_offset())))
             }
             PeerCall::Memory(call) => Ok(features.queues.execute_in_memory(local, *call).await?),
-            PeerCall::Consumers(queues) => {
-                Ok(Answer::Consumers(features.housekeeping.own_consumers(&queues)))
+            PeerCall::Consumers(queues) => Ok(Answer::Consumers(
+                features.queues.activities(&queues).map(|it| it.consumers).collect(),
+            )),
+            PeerCall::Activity(queues) => {
+                Ok(Answer::Activity(features.queues.activities(&queues).collect()))
             }
             PeerCall::Store => Ok(Answer::Store(features.tier.store_state())),
             PeerCall::Object(key) => Ok(Answer::Object(features.tier.presence(local, &key).await)),
             PeerCall::Grpc(origin, question) => {
-                features.housekeeping.answer_grpc(Caller::from(*origin), question).await
+                features.peers.answer_grpc(Caller::from(*origin), question).await
             }
             PeerCall::Relay(origin, question) => {
-                features.housekeeping.answer_relayed(Caller::from(*origin), question).await
+                features.peers.answer_relayed(Caller::from(*origin), question).await
             }
         }
     }

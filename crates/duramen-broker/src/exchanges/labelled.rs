@@ -15,11 +15,8 @@ use crate::error::BrokerError;
 
 impl Exchanges {
     /// Removes the bindings to deleted queues. From feature level 9, the deletion itself does that.
-    ///
-    /// # Errors
-    /// [`BrokerError`].
     #[boxed]
-    pub async fn remove_stale_bindings(&self) -> Result<(), BrokerError> {
+    pub(crate) async fn remove_stale_bindings(&self) -> Result<(), BrokerError> {
         prune(self.gate.local()?, None).await
     }
 

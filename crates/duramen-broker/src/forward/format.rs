@@ -18,7 +18,9 @@ use duramen_types::{
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::values::{Consumers, Fetched, ListedTransaction, Position, Produced, TransactionCall};
+use super::values::{
+    Activity, Consumers, Fetched, ListedTransaction, Position, Produced, TransactionCall,
+};
 use crate::access::authorize::{Operation, Origin, ResourceKind};
 use crate::error::BrokerError;
 
@@ -47,6 +49,8 @@ pub(crate) enum PeerCall {
     Store,
     /// Asks whether the called node's store has an object. Needs feature level 14.
     Object(String),
+    /// Asks how the clients of the called node use some queues. Needs feature level 14.
+    Activity(Vec<QueueId>),
 }
 
 /// A call for a queue in memory. The calling node has authorized it.
@@ -117,6 +121,7 @@ pub(crate) enum Answer {
     Consumers(Vec<Consumers>),
     Store(StoreState),
     Object(Presence),
+    Activity(Vec<Activity>),
 }
 
 /// Whether a node's store has an uploaded object.

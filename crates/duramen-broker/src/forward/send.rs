@@ -136,6 +136,7 @@ pub(crate) async fn send(
         PeerCall::Memory(call) => call.action.wait(),
         PeerCall::Grpc(..) => limits::LONG_WAIT,
         PeerCall::Consumers(_)
+        | PeerCall::Activity(_)
         | PeerCall::WorkerReplies(_)
         | PeerCall::TopicReplies(..)
         | PeerCall::AwaitApplied(_)

@@ -140,7 +140,17 @@ impl ListedTransaction {
     }
 }
 
-/// The AMQP consumers of a queue.
+/// What a node knows about the use of a queue.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Activity {
+    pub(crate) consumers: Consumers,
+    /// Whether a worker has asked for messages without being such a consumer.
+    pub(crate) was_polled: bool,
+    /// The time since the last call of a reader. It is known only for temporary queues.
+    pub(crate) called_ago: Option<std::time::Duration>,
+}
+
+/// The consumers of a queue that announce their start and their end.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Consumers {
     /// Their number.

@@ -5,20 +5,17 @@
 
 use std::ops::RangeInclusive;
 
-use duramen_metadata::{DEAD_EXCHANGE, QueueChange, Settings};
+pub use duramen_metadata::aliases::amqp::*;
+use duramen_metadata::{DeadExchange, QueueChange, Settings};
 use duramen_queue::Setting;
 use duramen_queue::keys::{self, Key, One, Overflow, Span};
 use duramen_topology::labels::{AUTO_DELETE, DURABLE, MAX_PRIORITY};
 use duramen_types::FeatureLevel;
 use duramen_types::label::is_set;
 
-use super::{DELETING, changed};
+use super::changed;
 use crate::error::BrokerError;
 
-/// The declared time to live of messages, in milliseconds.
-pub const MESSAGE_TTL: &str = "label.amqp.x-message-ttl";
-/// The milliseconds after which an unused queue is deleted.
-pub const EXPIRES: &str = "label.amqp.x-expires";
 /// The declared number of ready messages.
 pub const MAX_LENGTH: &str = "label.amqp.x-max-length";
 /// Their declared size.
@@ -29,19 +26,9 @@ pub const OVERFLOW: &str = "label.amqp.x-overflow";
 pub const SINGLE_CONSUMER: &str = "label.amqp.x-single-active-consumer";
 /// The declared time for which a consumer may keep a message, in milliseconds.
 pub const CONSUMER_TIMEOUT: &str = "label.amqp.x-consumer-timeout";
-/// How often a consumer may return a message.
-pub const DELIVERY_LIMIT: &str = "label.amqp.x-delivery-limit";
-/// The queue makes its own dead letters, and the listener moves them to the dead-letter exchange.
-pub const BURIES: &str = "label.amqp.buries";
-/// Of an auto-delete queue: it has had a consumer.
-pub const CONSUMED: &str = "label.amqp.consumed";
 
 /// The `x-overflow` with which rejected messages go to the dead-letter exchange.
 pub const REJECT_TO_EXCHANGE: &str = "reject-publish-dlx";
-/// The longest time in milliseconds: ten years, as in RabbitMQ.
-pub const MILLIS_END: i64 = 315_360_000_000;
-/// A message must exceed its limit before it reaches the largest `max.deliveries`.
-pub const DELIVERY_LIMIT_END: i64 = 998;
 
 /// The shortest time that a setting can have, in milliseconds.
 const SHORTEST: u64 = 1_000;
@@ -58,12 +45,6 @@ const ALIASES: [(&str, &str); 7] = [
     (CONSUMER_TIMEOUT, keys::WORKER_TIMEOUT.name()),
     (SINGLE_CONSUMER, keys::ACTIVE_WORKERS.name()),
 ];
-
-/// Whether the listeners must find the expired messages themselves. The queue would drop them.
-#[must_use]
-pub fn is_polled(settings: &Settings) -> bool {
-    settings.contains_key(DEAD_EXCHANGE) && !is_set(settings, BURIES)
-}
 
 /// Whether the listener must apply a declared time, because its setting is missing or was rounded up.
 #[must_use]
@@ -82,7 +63,7 @@ pub fn settings_of_arguments(labels: &Settings, has_level_nine: bool) -> Setting
     all.extend(number(MAX_LENGTH_BYTES).map(|it| keys::MAX_LENGTH_BYTES.with(it)));
     if !all.is_empty() || labels.contains_key(OVERFLOW) {
         let overflow = match labels.get(OVERFLOW).map(String::as_str) {
-            None | Some("drop-head") if labels.contains_key(DEAD_EXCHANGE) => Overflow::Bury,
+            None | Some("drop-head") if DeadExchange::of(labels).is_some() => Overflow::Bury,
             None | Some("drop-head") => Overflow::Drop,
             Some(_) => Overflow::Reject,
         };
@@ -113,8 +94,16 @@ pub(crate) fn translate(
     let mut after = before.clone();
     after.retain(|key, _| !change.unset.contains(key));
     after.extend(change.set.clone());
+    // The state machine gives the setting the label's value.
+    if change.writes(DEAD_EXCHANGE)
+        && !after.contains_key(DEAD_EXCHANGE)
+        && !change.writes(keys::DEAD_EXCHANGE.name())
+    {
+        after.remove(keys::DEAD_EXCHANGE.name());
+    }
     let changes_ttl = changed(before, &change.set).any(|(key, _)| key == keys::TTL.name());
     if changes_ttl
+        && level < FeatureLevel::FOURTEEN
         && keys::TTL.millis(&after).is_some()
         && is_polled(&after)
         && after.contains_key(MESSAGE_TTL)
@@ -201,7 +190,7 @@ mod tests {
         let unset = set.extract_if(.., |_, it| it.is_empty()).map(|(key, _)| key).collect();
         let mut change = QueueChange { set, unset, ..QueueChange::default() };
         let mut all = settings(before);
-        translate(&all, &mut change, FeatureLevel::NEWEST)?;
+        translate(&all, &mut change, FeatureLevel::THIRTEEN)?;
         all.retain(|key, _| !change.unset.contains(key));
         all.extend(change.set);
         all.retain(|key, _| !duramen_types::label::is_label(key));

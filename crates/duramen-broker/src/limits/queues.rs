@@ -35,3 +35,46 @@ pub const SURVEY_TIME: Duration = Duration::from_secs(1);
 
 /// How long after `cluster finalize` Pub/Sub still shows positions as ids, because clocks differ.
 pub const POSITION_IDS_MARGIN_MS: i64 = 60_000;
+
+/// How long a node must be unreachable or without the metadata until its clients count as gone.
+pub const NODE_GONE_AFTER: Duration = Duration::from_secs(10);
+
+/// How long a worker without a lease may pause between two calls until it counts as gone.
+pub const WORKER_GONE_AFTER: Duration = Duration::from_secs(10);
+
+/// How long a node must have seen a queue unused before it is idle, unless `idle.timeout` is shorter.
+/// After an outage, workers have this long to return.
+pub const IDLE_OBSERVATION: Duration = Duration::from_secs(60);
+
+/// How long after its last consumer an equal declaration revives a lingering queue.
+pub const REVIVAL_MS: u64 = 2_000;
+
+/// How long a node must have seen such a queue unchanged before it deletes it.
+pub const LINGER_TIME: Duration = Duration::from_millis(2 * REVIVAL_MS);
+
+/// A message of up to this age may have been on its way to a consumer.
+pub const IN_FLIGHT_MS: u64 = 500;
+
+/// How often a node looks for retired topics with queues that have become empty.
+pub const RETIRED_INTERVAL: Duration = Duration::from_secs(30);
+
+/// How long the deletion of a queue waits for its dead letters to reach their exchange.
+pub const DRAIN_WAIT: Duration = Duration::from_secs(10);
+
+/// The shortest pause before dead letters that were refused are routed again.
+pub const HELD_RETRY: Duration = Duration::from_secs(5);
+
+/// Lookups and bindings that one message may pass. A cluster has fewer bindings.
+pub const ROUTING_STEPS_MAX: usize = 250_000;
+
+/// Size of the copies of routed messages that are being stored, unless those for one queue are larger.
+pub const STORING_BYTES: usize = 8 << 20;
+
+/// Topics that store such copies at the same time.
+pub const TOPICS_IN_PARALLEL: usize = 32;
+
+/// Length at which a qualified name is cut, which leaves room for a hash and a number.
+pub const QUALIFIED_BYTES: usize = 230;
+
+/// Qualified names of one resource. Each deleted topic with a backlog occupies one.
+pub const QUALIFIED_NAMES_MAX: usize = 16;

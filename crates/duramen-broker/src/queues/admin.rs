@@ -14,6 +14,8 @@ use duramen_queue::{Policy, Setting};
 use duramen_topology::names::EXCHANGE_PREFIX;
 use duramen_types::{FeatureLevel, QueueId, label};
 
+use super::courier::{Duty, needs_courier};
+use super::lifetime::note_definition;
 use super::sources::{OpenQueue, Source, authorize_definition};
 use super::{Queues, owners};
 use crate::access::authorize::{Caller, Operation, Resource};
@@ -117,6 +119,7 @@ impl Queues {
             labels::amqp::translate(&Settings::new(), &mut change, local.metadata().level())?;
         }
         labels::servicebus::authorize_writes(local, session, &Queue::default(), &mut change)?;
+        note_definition(local, &Queue::default(), &mut change);
         let creating = async {
             let queue = local.metadata().state().created_queue(&change)?;
             self.check_policy(session, &Queue::default(), &queue, &edit).await?;
@@ -163,9 +166,15 @@ impl Queues {
         let mut change = self.plan(session, &edit, old.id).await?;
         labels::amqp::translate(&old.settings, &mut change, local.metadata().level())?;
         labels::servicebus::authorize_writes(local, session, &old, &mut change)?;
+        note_definition(local, &old, &mut change);
         let queue = local.metadata().state().altered_queue(&change)?;
         let policy = self.check_policy(session, &old, &queue, &edit).await?;
         Policy::parse(&old.name, &old.settings)?.check_change(&policy)?;
+        let sets_lifetime = edit.set.contains_key(keys::AUTO_DELETE.name())
+            || edit.set.contains_key(keys::IDLE_TIMEOUT.name());
+        if sets_lifetime && queue.lifetime().depends_on_use() && !edit.dry_run {
+            self.make_topics_temporary(session, &old).await?;
+        }
         self.change(&queue, &edit, Command::AlterQueue(change)).await
     }
 
@@ -353,7 +362,9 @@ impl Queues {
             }
             super::sessions::check_partitions(&local.metadata().state(), queue)?;
         }
-        if queue.settings.contains_key(keys::FORWARD.name()) {
+        if queue.settings.contains_key(keys::FORWARD.name())
+            || duramen_queue::NODE_SETTINGS.iter().any(|it| queue.settings.contains_key(it.name))
+        {
             local.metadata().state().require(FeatureLevel::FOURTEEN)?;
         }
         let sets_push = edit.set.contains_key(label::PUSH_ENDPOINT);
@@ -399,6 +410,11 @@ impl Queues {
         let local = self.gate.local()?;
         if !edit.dry_run {
             propose(local, &command).await?;
+            if needs_courier(planned)
+                && let Ok(open) = self.reopen(planned)
+            {
+                self.start_couriers(local, &open.queue, &Duty::Author(tokio::time::Instant::now()));
+            }
             if !edit.has_new_topics {
                 self.await_ledgers(local, &planned.name).await?;
             }
@@ -430,7 +446,7 @@ impl Queues {
     }
 }
 
-async fn propose(local: &ServingNode, command: &Command) -> Result<(), BrokerError> {
+pub(super) async fn propose(local: &ServingNode, command: &Command) -> Result<(), BrokerError> {
     match local.writer.propose(command).await?.1 {
         Outcome::QueueChanged { .. } => Ok(()),
         outcome => Err(refused(outcome)),

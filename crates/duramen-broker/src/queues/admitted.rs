@@ -36,11 +36,8 @@ impl Queues {
 
     /// Stores records for a queue, whatever its length: in its memory, or in its topic of a
     /// [level](topic_name). Waits for a limited time if there is no space.
-    ///
-    /// # Errors
-    /// [`BrokerError`]. Some records may be stored.
     #[boxed]
-    pub async fn store_admitted(
+    pub(super) async fn store_admitted(
         &self,
         session: &Session,
         queue: &Queue,

@@ -3,28 +3,59 @@
 
 use std::sync::Arc;
 
+use duramen_metadata::Queue;
 use duramen_node::{Scan, Scanned};
 use duramen_queue::{Call, Reply};
-use duramen_types::{FeatureLevel, LedgerId, TopicPartition};
+use duramen_types::{FeatureLevel, LedgerId, MetadataIndex, TopicPartition};
 use tokio::time::sleep;
 
 use super::Queues;
+use super::courier::{Duty, needs_courier};
 use super::history::Report;
 use crate::access::serving_node::ServingNode;
 use crate::parallel::in_parallel;
 use crate::series::next_step;
 use crate::{limits, metrics};
 
+/// The queues with some property. They are searched again only after a change of the metadata.
+pub(super) struct Selection {
+    is_selected: fn(&Queue) -> bool,
+    index: MetadataIndex,
+    queues: Vec<Arc<Queue>>,
+}
+
+impl Selection {
+    pub(super) const fn new(is_selected: fn(&Queue) -> bool) -> Self {
+        Self { is_selected, index: MetadataIndex::ZERO, queues: Vec::new() }
+    }
+
+    pub(super) fn current(&mut self, local: &ServingNode) -> &[Arc<Queue>] {
+        let state = local.metadata().state();
+        if std::mem::replace(&mut self.index, state.applied()) != self.index {
+            self.queues = state.queues().iter().cloned().collect();
+            drop(state);
+            self.queues.retain(|it| (self.is_selected)(it));
+        }
+        &self.queues
+    }
+}
+
 impl Queues {
-    /// Starts missing dispatchers. Never returns.
+    /// Starts missing dispatchers and couriers, and runs the reaper. Never returns.
     pub(crate) async fn run(&self, local: &Arc<ServingNode>) {
         let starting = async {
             let mut scan = Scan::default();
+            let mut routed = Selection::new(needs_courier);
+            let _couriers = self.couriers.until_dropped();
             loop {
                 sleep(limits::QUEUES_INTERVAL).await;
                 self.in_memory.forget_deleted(local);
                 let led = led_with_queues(local, scan.next(local));
                 led.into_iter().for_each(|id| self.start_dispatcher(local, id));
+                self.couriers.forget_finished();
+                for queue in routed.current(local) {
+                    self.start_couriers(local, queue, &Duty::Leader);
+                }
             }
         };
         let reporting = async {
@@ -35,7 +66,7 @@ impl Queues {
                 self.history.record(step, reports);
             }
         };
-        tokio::join!(starting, reporting);
+        tokio::join!(starting, reporting, self.run_reaper(local), self.reap_topics(local));
     }
 
     async fn report(

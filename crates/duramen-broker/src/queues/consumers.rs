@@ -1,12 +1,12 @@
-//! The calls of listeners whose consumers stay connected, and that pass dead letters on themselves.
+//! The calls of listeners whose consumers stay connected.
 //! All but [`Queues::wait_for_message`] need feature level 9.
 
 use std::time::Duration;
 
 use duramen_boxed::boxed;
 use duramen_node::choose_node;
-use duramen_queue::{Call, Peeked, Reply};
-use duramen_types::{FeatureLevel, Offset};
+use duramen_queue::{Call, Reply};
+use duramen_types::FeatureLevel;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 
@@ -33,6 +33,9 @@ impl Queues {
         request: &ReceiveRequest,
     ) -> Result<bool, BrokerError> {
         let open = self.open_queue(session, Operation::Read, name).await?;
+        if !request.is_counted {
+            open.note_poll();
+        }
         let mut sources = open.sources();
         let standing = request.standing_in(&open, sources.len())?;
         let watching = |longest| request.watching(standing, request.take.wait.min(longest));
@@ -85,56 +88,6 @@ impl Queues {
         in_parallel(open.sources().iter().map(|source| open.purge(source))).await.into_iter().sum()
     }
 
-    /// Waits for a limited time for the oldest dead letters of a partition. Other claimants get none
-    /// until this one [discards](Self::discard_dead_letters) them, or has had them for too long.
-    ///
-    /// # Errors
-    /// [`BrokerError`].
-    #[boxed]
-    pub async fn claim_dead_letters(
-        &self,
-        session: &Session,
-        name: &str,
-        source: &Source,
-        claimant: u64,
-    ) -> Result<Vec<Peeked>, BrokerError> {
-        let open = self.open_source(session, name, source).await?;
-        match open.call_long(source, Call::Claim { claimant, wait: limits::LONG_WAIT }).await? {
-            Some(Reply::Page(page)) => Ok(page.messages),
-            Some(_) => Err(BrokerError::UnexpectedAnswer),
-            None => Ok(Vec::new()),
-        }
-    }
-
-    /// Removes claimed dead letters.
-    ///
-    /// # Errors
-    /// [`BrokerError`].
-    #[boxed]
-    pub async fn discard_dead_letters(
-        &self,
-        session: &Session,
-        name: &str,
-        source: &Source,
-        claimant: u64,
-        offsets: Vec<Offset>,
-    ) -> Result<(), BrokerError> {
-        let open = self.open_source(session, name, source).await?;
-        open.call(source, Call::Discard { claimant, offsets }).await.map(drop)
-    }
-
-    async fn open_source(
-        &self,
-        session: &Session,
-        name: &str,
-        source: &Source,
-    ) -> Result<OpenQueue<'_>, BrokerError> {
-        let open = self.open_at_level_nine(session, Operation::Read, name).await?;
-        open.has_ledger(source.id.topic, source.ledger)
-            .then_some(open)
-            .ok_or(duramen_queue::QueueError::UnknownLedger.into())
-    }
-
     pub(super) async fn open_at_level_nine(
         &self,
         session: &Session,
@@ -147,14 +100,23 @@ impl Queues {
 }
 
 impl OpenQueue<'_> {
-    /// Makes a call that waits long. Returns `None` soon after the queue's partitions or their leader
-    /// have changed, because a frozen node does not end the call.
-    async fn call_long(&self, source: &Source, call: Call) -> Result<Option<Reply>, BrokerError> {
+    /// Makes a call that waits long. Returns `None` soon after the queue's partitions, their leader or the
+    /// feature level have changed, because a frozen node does not end the call.
+    pub(super) async fn call_long(
+        &self,
+        source: &Source,
+        call: Call,
+    ) -> Result<Option<Reply>, BrokerError> {
         let target = || {
             let node = choose_node(self.local, source.id);
             let state = self.local.metadata().state();
             let topics = state.queues().get(&self.queue.name).map(|it| it.topics.len());
-            (node, topics, state.topic_by_id(source.id.topic).map(|it| it.partitions.len()))
+            (
+                node,
+                state.level(),
+                topics,
+                state.topic_by_id(source.id.topic).map(|it| it.partitions.len()),
+            )
         };
         let first = target();
         let moved = async {

@@ -35,6 +35,8 @@ pub struct ReceiveRequest {
     pub standing: Standing,
     /// Has no effect below feature level 10.
     pub extras: Extras,
+    /// Whether the listener [counts](Queues::add_consumer) its consumers. Otherwise, this call shows a worker.
+    pub is_counted: bool,
 }
 
 impl From<Take> for ReceiveRequest {
@@ -45,6 +47,7 @@ impl From<Take> for ReceiveRequest {
             partitions: None,
             standing: Standing::default(),
             extras: Extras::default(),
+            is_counted: false,
         }
     }
 }
@@ -132,6 +135,9 @@ impl Queues {
         let (mut answered_at, mut needed) = (started, None);
         loop {
             let open = self.open_queue(caller, Operation::Read, name).await?;
+            if !request.is_counted {
+                open.note_poll();
+            }
             let (reserved, wait) = match needed.take() {
                 Some(bytes) => (Some(account.take(bytes, bytes).await), Duration::ZERO),
                 None => (None, deadline.saturating_duration_since(Instant::now())),

@@ -4,9 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_boxed::boxed;
-use duramen_metadata::{
-    PlanError, Queue, Refusal, Settings, State, Topic, TopicEdit, TopicRequest,
-};
+use duramen_metadata::{PlanError, Queue, Refusal, Settings, Topic, TopicEdit, TopicRequest};
 use duramen_node::find_fresh;
 use duramen_queue::keys::{self, Beginning, Retry};
 use duramen_topology::names::EXCHANGE_PREFIX;
@@ -15,12 +13,12 @@ use futures::future::try_join_all;
 
 use super::Queues;
 use super::admin::QueueEdit;
+use super::removal::{dead_letter_queue, own_topics};
 use crate::access::authorize::{Operation, Resource};
 use crate::access::serving_node::shown;
 use crate::access::session::Session;
 use crate::error::BrokerError;
-use crate::forward::send::await_applied;
-use crate::labels::{CREATED_FOR, DELETING, TEMPORARY, is_topic_of};
+use crate::labels::{CREATED_FOR, TEMPORARY, is_topic_of};
 use crate::limits;
 
 /// A queue to create, with the topics that exist for it.
@@ -151,7 +149,11 @@ impl Queues {
     }
 
     /// Sets whether a node may delete a topic in its own name.
-    async fn set_temporary(&self, topic: &Topic, is_temporary: bool) -> Result<(), BrokerError> {
+    pub(super) async fn set_temporary(
+        &self,
+        topic: &Topic,
+        is_temporary: bool,
+    ) -> Result<(), BrokerError> {
         let mut edit = TopicEdit { name: topic.name.clone(), ..TopicEdit::default() };
         match (is_set(&topic.settings, TEMPORARY), is_temporary) {
             (false, true) => edit.set.extend([flag(TEMPORARY)]),
@@ -159,6 +161,22 @@ impl Queues {
             _ => return Ok(()),
         }
         self.topics.alter_known_topic(&self.gate.own_session(), &edit, false).await.map(drop)
+    }
+
+    /// Lets a node delete those own topics of a queue that the caller may delete.
+    #[boxed]
+    pub(super) async fn make_topics_temporary(
+        &self,
+        session: &Session,
+        queue: &Queue,
+    ) -> Result<(), BrokerError> {
+        let mut topics = {
+            let state = self.gate.local()?.metadata().state();
+            let of_dead_letters = dead_letter_queue(&state, queue).map(|it| own_topics(&state, it));
+            [own_topics(&state, queue), of_dead_letters.unwrap_or_default()].concat()
+        };
+        topics.retain(|it| session.allows(Operation::Delete, Resource::Topic(&it.name)));
+        try_join_all(topics.iter().map(|it| self.set_temporary(it, true))).await.map(drop)
     }
 
     /// Returns the setting `start` for a new queue, given those of its topics that existed before.
@@ -179,7 +197,7 @@ impl Queues {
         Ok(Beginning::Time(local.env.clock.now().saturating_add_millis(-lag)))
     }
 
-    /// Deletes a queue with its [own topics](Self::delete_own_topics).
+    /// Deletes a queue with its [own topics](Self::delete_with_topics).
     ///
     /// # Errors
     /// [`BrokerError`].
@@ -189,82 +207,15 @@ impl Queues {
         session: &Session,
         name: &str,
     ) -> Result<(), BrokerError> {
-        let local = self.gate.admit(session, Operation::Delete, Resource::Queue(name))?;
+        self.gate.catch_up_for(session, Operation::Delete, Resource::Queue(name)).await?;
         if name.starts_with(EXCHANGE_PREFIX) {
             return Err(BrokerError::UnknownQueue { name: shown(name) });
         }
-        // Another node may have added a reader a moment ago.
-        find_fresh(local, |_| None::<()>).await?;
-        let queue = local.metadata().state().queues().get(name).cloned();
+        let queue = self.gate.local()?.metadata().state().queues().get(name).cloned();
         let queue = queue.ok_or_else(|| BrokerError::UnknownQueue { name: shown(name) })?;
-        self.delete_own_topics(session, &queue, &[name.to_owned()], false).await?;
-        self.delete_known_queue(session, name, queue.id).await
+        self.await_dead_letters(&queue).await;
+        self.delete_with_topics(session, &queue).await
     }
-
-    /// Deletes those of the named topics that were created for a queue, and that no other queue
-    /// reads. The caller has refreshed the metadata. It deletes the queue last, so that an
-    /// interrupted call can be repeated.
-    ///
-    /// # Errors
-    /// [`BrokerError`].
-    #[boxed]
-    pub async fn delete_own_topics(
-        &self,
-        session: &Session,
-        queue: &Queue,
-        names: &[String],
-        only_temporary: bool,
-    ) -> Result<(), BrokerError> {
-        let mut topics = own_topics(&self.gate.local()?.metadata().state(), queue);
-        topics.retain(|topic| names.contains(&topic.name));
-        topics.retain(|topic| !only_temporary || is_set(&topic.settings, TEMPORARY));
-        if topics.len() > 1 {
-            for topic in &topics {
-                session.authorize(Operation::Delete, Resource::Topic(&topic.name))?;
-            }
-            // Deleting must also work if the cluster has no room for a label.
-            drop(self.announce_deletion(queue, &topics).await);
-        }
-        for topic in topics {
-            match self.topics.delete_topic(session, &topic.name, topic.id).await {
-                Ok(_)
-                | Err(
-                    BrokerError::Plan(
-                        PlanError::UnknownTopic { .. } | PlanError::TopicReplaced { .. },
-                    )
-                    | BrokerError::Refused(Refusal::UnknownTopic | Refusal::TopicReplaced { .. }),
-                ) => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
-    }
-
-    /// Lets publishers treat a queue as deleted, so that they get no error for a missing topic. A
-    /// client that declares the queue again can then finish the deletion. Otherwise, its new queue
-    /// would read the topics that are about to be deleted.
-    async fn announce_deletion(
-        &self,
-        queue: &Queue,
-        topics: &[Arc<Topic>],
-    ) -> Result<(), BrokerError> {
-        try_join_all(topics.iter().map(|it| self.set_temporary(it, true))).await?;
-        let (local, name) = (self.gate.local()?, queue.name.clone());
-        if local.metadata().state().queues().get(&name).is_some_and(|it| it.id == queue.id) {
-            let edit = QueueEdit { name, set: [flag(DELETING)].into(), ..QueueEdit::default() };
-            self.alter_known_queue(&self.gate.own_session(), edit).await?;
-            await_applied(local, local.metadata().applied()).await;
-        }
-        Ok(())
-    }
-}
-
-fn own_topics(state: &State, queue: &Queue) -> Vec<Arc<Topic>> {
-    let readers = |id| state.queues().of_topic(id).map(|(_, it)| it.id);
-    let read = queue.topics.keys().filter_map(|id| state.topic_by_id(*id));
-    read.filter(|it| is_topic_of(it, &queue.name) && readers(it.id).eq([queue.id]))
-        .cloned()
-        .collect()
 }
 
 fn flag(label: &str) -> (String, String) {

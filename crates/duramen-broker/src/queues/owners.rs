@@ -3,9 +3,7 @@
 use std::sync::Arc;
 
 use duramen_auth::Owner;
-use duramen_metadata::{
-    DEAD_EXCHANGE, DEAD_ROUTING_KEY, DEAD_TOPIC, Queue, QueueChange, Topic, dead_topic,
-};
+use duramen_metadata::{DEAD_TOPIC, DeadExchange, Queue, QueueChange, State, Topic, dead_topic};
 use duramen_queue::keys;
 use duramen_types::FeatureLevel;
 
@@ -35,21 +33,10 @@ impl Queues {
     pub fn labels_may_write(&self, queue: &Queue, topic: &str) -> Result<bool, BrokerError> {
         Ok(servicebus::may_write(self.gate.local()?, queue, topic))
     }
-
-    /// Checks that the owner of a queue's dead-letter exchange may still read its messages.
-    ///
-    /// # Errors
-    /// [`BrokerError`].
-    pub fn authorize_exchange_owner(
-        &self,
-        owner: &Caller,
-        queue: &Queue,
-    ) -> Result<(), BrokerError> {
-        authorize_reading(self.gate.local()?, owner, queue)
-    }
 }
 
-fn authorize_reading(
+/// Checks that the owner of a setting may still read the messages of its queue.
+pub(super) fn authorize_reading(
     local: &ServingNode,
     owner: &Caller,
     queue: &Queue,
@@ -95,15 +82,20 @@ pub(super) fn forward_topic(
     let state = local.metadata().state();
     let topic =
         state.topic(name).filter(|it| !it.is_reserved()).ok_or("that topic does not exist")?;
-    if topic.settings.contains_key(CREATED_FOR)
-        && state.queues().of_topic(topic.id).next().is_none()
-    {
+    if !has_destination(&state, name) {
         return Err("the queue of that topic does not exist".to_owned());
     }
     if servicebus::is_disabled(&state, topic) {
         return Err("the destination is disabled".to_owned());
     }
     Ok(Arc::clone(topic))
+}
+
+/// Whether a topic exists, and has not lost the queue for which it was created.
+pub(super) fn has_destination(state: &State, topic: &str) -> bool {
+    state.topic(topic).is_some_and(|it| {
+        !it.settings.contains_key(CREATED_FOR) || state.queues().of_topic(it.id).next().is_some()
+    })
 }
 
 /// Returns the owner of the dead-letter settings that a change writes.
@@ -159,10 +151,10 @@ fn reports_of(local: &ServingNode, queue: &Queue) -> [Option<DeadLetterReport>; 
         let write = |it| local.guard.authorize(&it, Operation::Write, Resource::Topic(topic));
         report(&[DEAD_TOPIC], owner.map(write))
     });
-    let of_exchange = queue.settings.get(DEAD_EXCHANGE).and_then(|_| {
+    let of_exchange = DeadExchange::of(&queue.settings).and_then(|to| {
         let owner = queue.owners.dead_exchange.as_ref().map(Caller::of_owner);
-        let checked = owner.map(|it| authorize_exchange(local, &it, queue));
-        report(&[DEAD_EXCHANGE, DEAD_ROUTING_KEY], checked)
+        let checked = owner.map(|it| authorize_exchange(local, &it, queue, to));
+        report(&DeadExchange::keys(&queue.settings), checked)
     });
     [of_topic, of_exchange, of_labels]
 }
@@ -172,10 +164,12 @@ fn authorize_exchange(
     local: &ServingNode,
     owner: &Caller,
     queue: &Queue,
+    to: DeadExchange<'_>,
 ) -> Result<(), BrokerError> {
-    authorize_reading(local, owner, queue)?;
-    let is_default = queue.settings.get(DEAD_EXCHANGE).is_some_and(String::is_empty);
-    let key = queue.settings.get(DEAD_ROUTING_KEY).filter(|_| is_default);
+    if !crate::exchanges::routing::is_delay_queue(&queue.name) {
+        authorize_reading(local, owner, queue)?;
+    }
+    let key = if to.exchange.is_empty() { to.routing_key } else { None };
     let Some(key) = key.filter(|key| local.metadata().state().topic(key).is_some()) else {
         return local.guard.authorize_any(owner, Operation::Write, ResourceKind::Topic);
     };

@@ -26,6 +26,10 @@ pub(crate) fn authorize_queue_call(
     call: &Call,
 ) -> Result<(), BrokerError> {
     let operation = match call {
+        // Nodes make this call in their own name.
+        Call::PassOn(_) => {
+            return local.guard.authorize(caller, Operation::Alter, Resource::Cluster);
+        }
         Call::Unschedule(_) => {
             return local.authorize_topic(caller, Operation::Write, "", id.topic);
         }
@@ -40,6 +44,7 @@ pub(crate) fn authorize_queue_call(
         | Call::Session(_)
         | Call::Recall(..)
         | Call::Claim { .. }
+        | Call::Collect { .. }
         | Call::Discard { .. }
         | Call::Explain(_) => Operation::Read,
         Call::StartJob(job) if matches!(job.action, JobAction::Resend(_)) => {

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use duramen_auth::Digest;
 use duramen_boxed::boxed;
 use duramen_net::Account;
 use duramen_queue::limits::LEASE_MIN;
@@ -15,6 +14,7 @@ use super::sources::Source;
 use crate::access::authorize::{Caller, Operation};
 use crate::access::session::Session;
 use crate::error::BrokerError;
+use crate::ids::hashed_id;
 
 /// The longest `message-id` that is shown as an id, as in AMQP.
 const MESSAGE_ID_BYTES: usize = 255;
@@ -110,19 +110,4 @@ impl Source {
             str::to_owned,
         )
     }
-}
-
-/// Returns a UUID that depends only on a text.
-#[must_use]
-pub fn hashed_id(text: &str) -> String {
-    let hash = Digest::of(text.as_bytes()).0;
-    uuid::Builder::from_custom_bytes(std::array::from_fn(|at| hash[at])).into_uuid().to_string()
-}
-
-/// Returns a random UUID.
-#[must_use]
-pub fn random_id(random: &dyn duramen_env::Random) -> String {
-    let mut bytes = [0; 16];
-    random.fill(&mut bytes);
-    uuid::Builder::from_random_bytes(bytes).into_uuid().to_string()
 }

@@ -1,12 +1,41 @@
-//! Checks and authorizes changes of a queue's rules and forwarding.
+//! Checks and authorizes changes of a queue's rules, forwarding and dead-letter exchange.
 
-use duramen_metadata::Queue;
+use duramen_metadata::{DeadExchange, Queue};
 use duramen_queue::{Rule, keys};
+use duramen_topology::names;
 
 use super::{QueueEdit, Queues, owners};
 use crate::access::authorize::{Caller, Operation};
-use crate::access::serving_node::shown;
+use crate::access::serving_node::{ServingNode, shown};
 use crate::error::BrokerError;
+use crate::exchanges::routing::is_delay_queue;
+use crate::labels::is_operator;
+
+/// The longest name of an exchange, and the longest routing key.
+const NAME_BYTES: usize = 255;
+
+fn check_exchange(
+    local: &ServingNode,
+    caller: &Caller,
+    edit: &QueueEdit,
+) -> Result<(), BrokerError> {
+    if is_delay_queue(&edit.name) && !is_operator(local, caller) {
+        return Err(BrokerError::invalid(
+            "queue",
+            "holds the delayed messages of a user, so only an operator can define it",
+        ));
+    }
+    for key in [keys::DEAD_EXCHANGE.name(), keys::DEAD_ROUTING_KEY.name()] {
+        if edit
+            .set
+            .get(key)
+            .is_some_and(|it| it.strip_prefix("name:").unwrap_or(it).len() > NAME_BYTES)
+        {
+            return Err(BrokerError::invalid(key, format!("must have at most {NAME_BYTES} bytes")));
+        }
+    }
+    Ok(())
+}
 
 impl Queues {
     pub(super) async fn check_routes(
@@ -17,6 +46,7 @@ impl Queues {
         edit: &QueueEdit,
     ) -> Result<(), BrokerError> {
         let local = self.gate.local()?;
+        check_exchange(local, caller, edit)?;
         let old = self.rules_of(before);
         let rules = self.rules_of(queue);
         let mut added = rules.clone().unwrap_or_default();
@@ -36,6 +66,7 @@ impl Queues {
         if queue.topics.keys().all(is_restoring) {
             return Ok(());
         }
+        self.check_exchange_exists(queue, edit)?;
         added.iter().try_for_each(|rule| self.check_rule(rule))?;
         let Some(topic) = keys::forward_topic(&queue.settings) else { return Ok(()) };
         let mut makes_cycle = edit.topics.iter().any(|(name, weight)| name == topic && *weight > 0);
@@ -46,6 +77,23 @@ impl Queues {
         // Rules can end a cycle.
         if makes_cycle && rules.is_none() {
             return Err(BrokerError::invalid(keys::FORWARD.name(), "the queue reads this topic"));
+        }
+        Ok(())
+    }
+
+    /// A mistyped name would drop the dead letters that the queue has.
+    fn check_exchange_exists(&self, queue: &Queue, edit: &QueueEdit) -> Result<(), BrokerError> {
+        let key = keys::DEAD_EXCHANGE.name();
+        let Some(to) = DeadExchange::of(&queue.settings) else { return Ok(()) };
+        if !edit.set.contains_key(key) || to.exchange.is_empty() || is_delay_queue(&queue.name) {
+            return Ok(());
+        }
+        let name = names::full(&names::host(&queue.name), to.exchange);
+        if self.exchanges.read(|it| it.exchange(&name))?.is_none() {
+            return Err(BrokerError::invalid(
+                key,
+                format!("there is no exchange {:?}", to.exchange),
+            ));
         }
         Ok(())
     }

@@ -88,6 +88,9 @@ impl Queues {
         call: SessionCall,
     ) -> Result<(Source, Reply), BrokerError> {
         let open = self.open_at_level_twelve(session, Operation::Read, queue).await?;
+        if !matches!(call, SessionCall::List { .. }) {
+            open.note_poll();
+        }
         let [source] = open.sources().try_into().map_err(|_| needs_one_partition())?;
         let reply = open.call_examined(&source, Call::Session(call)).await?;
         Ok((source, reply))

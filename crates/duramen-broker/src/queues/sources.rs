@@ -5,18 +5,24 @@ use std::time::Duration;
 
 use duramen_boxed::boxed;
 use duramen_metadata::Queue;
+use duramen_metadata::aliases::DEAD_LETTERS;
 use duramen_node::find_fresh;
-use duramen_queue::{Call, Outcome, Policy, QueueError, Reply, SessionCall, Settlement, Summary};
+use duramen_queue::{
+    Call, Outcome, Policy, QueueError, Reply, SessionCall, Settlement, Summary, keys,
+};
 use duramen_types::{LedgerId, MetadataIndex, Offset, PartitionId, TopicId, TopicPartition};
 use tokio::time::Instant;
 
 use super::Queues;
+use super::clients::Visit;
 use crate::access::authorize::{Caller, Operation, Resource};
 use crate::access::serving_node::{ServingNode, shown};
 use crate::error::BrokerError;
 use crate::forward::format::{Answer, LeaderCall, MemoryAction};
 use crate::forward::send::route;
+use crate::forward::values::Consumers;
 use crate::limits;
+use crate::parallel::in_parallel;
 
 /// A partition that a queue reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,13 +46,17 @@ pub struct MessageId {
     pub offset: Offset,
 }
 
+pub(super) type SummaryTest = fn(&Summary) -> bool;
+
 /// A queue for which a call is authorized.
 pub(super) struct OpenQueue<'a> {
-    queues: &'a Queues,
+    pub(super) queues: &'a Queues,
     pub(super) local: &'a Arc<ServingNode>,
     pub(super) queue: Arc<Queue>,
     /// `None` if the node calls the dispatchers for itself.
     caller: Option<Caller>,
+    /// Keeps a temporary queue during a reader's call.
+    visit: Option<Visit>,
 }
 
 impl Queues {
@@ -57,7 +67,35 @@ impl Queues {
         name: &str,
     ) -> Result<OpenQueue<'_>, BrokerError> {
         let local = self.gate.admit(caller, operation, Resource::Queue(name))?;
-        OpenQueue::find(self, local, Some(caller.clone()), name).await
+        let mut open = OpenQueue::find(self, local, Some(caller.clone()), name).await?;
+        if operation == Operation::Read {
+            // A reader of the dead letters keeps their source, because they end together.
+            let source = name
+                .strip_suffix(DEAD_LETTERS)
+                .and_then(|it| local.metadata().state().queues().get(it).cloned());
+            let is_temporary = |it: &&Arc<Queue>| {
+                it.settings.contains_key(keys::AUTO_DELETE.name())
+                    || it.settings.contains_key(keys::IDLE_TIMEOUT.name())
+            };
+            let kept = std::iter::once(&open.queue).chain(&source).find(is_temporary);
+            open.visit = kept.map(|it| self.clients.visit(it.id, Consumers::default()));
+        }
+        Ok(open)
+    }
+
+    /// Opens the newest state of a queue for the node itself. Fails if the queue was deleted.
+    pub(super) fn reopen(&self, queue: &Queue) -> Result<OpenQueue<'_>, BrokerError> {
+        let local = self.gate.local()?;
+        let current = local
+            .metadata()
+            .state()
+            .queues()
+            .get(&queue.name)
+            .filter(|it| it.id == queue.id)
+            .cloned();
+        let current =
+            current.ok_or_else(|| BrokerError::UnknownQueue { name: shown(&queue.name) })?;
+        Ok(OpenQueue::own(self, local, current))
     }
 }
 
@@ -70,7 +108,22 @@ impl<'a> OpenQueue<'a> {
     ) -> Result<Self, BrokerError> {
         let queue = find_fresh(local, |state| state.queues().get(name).cloned()).await?;
         let queue = queue.ok_or_else(|| BrokerError::UnknownQueue { name: shown(name) })?;
-        Ok(Self { queues, local, queue, caller })
+        Ok(Self { queues, local, queue, caller, visit: None })
+    }
+
+    pub(super) const fn own(
+        queues: &'a Queues,
+        local: &'a Arc<ServingNode>,
+        queue: Arc<Queue>,
+    ) -> Self {
+        Self { queues, local, queue, caller: None, visit: None }
+    }
+
+    /// Notes that the caller is a worker which does not say when it leaves.
+    pub(super) fn note_poll(&self) {
+        if self.visit.is_some() {
+            self.queues.clients.note_poll(self.queue.id);
+        }
     }
 
     /// Returns the partitions, ordered by the names of their topics. A queue in memory has one, with a
@@ -129,6 +182,7 @@ impl<'a> OpenQueue<'a> {
         leader_wait: Duration,
     ) -> Result<Reply, BrokerError> {
         call.check()?;
+        super::delays::check_call(&self.queue, &call)?;
         if self.queue.holder.is_some() {
             return reply(
                 self.queues.call_holder(self.local, &self.queue, MemoryAction::Call(call)).await?,
@@ -137,8 +191,15 @@ impl<'a> OpenQueue<'a> {
         // Workers do not wait for the leader's metadata, unless it must find the topic of a reply.
         let has_reply =
             |it: &Settlement| matches!(it.outcome, Outcome::Done { reply: Some(_), .. });
+        // Before it knows of `cluster finalize`, it drops the dead letters of such a queue.
+        let may_die = |it: &Settlement| {
+            matches!(it.outcome, Outcome::Reject { .. } | Outcome::Retry { .. })
+                && self.queue.settings.contains_key(duramen_types::label::WAS_POLLED)
+        };
         let index = match &call {
-            Call::Settle(all) if all.iter().any(has_reply) => self.local.metadata().applied(),
+            Call::Settle(all) if all.iter().any(|it| has_reply(it) || may_die(it)) => {
+                self.local.metadata().applied()
+            }
             Call::Take(_)
             | Call::Watch(_)
             | Call::Demand(_)
@@ -151,6 +212,27 @@ impl<'a> OpenQueue<'a> {
         let here = || self.queues.execute(local, caller, (id, ledger), index, call.clone());
         let forwarded = LeaderCall::Queue(ledger, index, call.clone());
         reply(route(local, caller, id, &forwarded, leader_wait, here).await?)
+    }
+
+    pub(super) async fn summaries(&self) -> Result<Vec<Summary>, BrokerError> {
+        in_parallel(self.sources().iter().map(|it| self.summary(it))).await.into_iter().collect()
+    }
+
+    /// Waits for a limited time until some partitions meet a condition. Returns whether they do.
+    #[boxed]
+    pub(super) async fn await_summaries(&self, sources: &[Source], is_met: SummaryTest) -> bool {
+        let deadline = Instant::now() + limits::DRAIN_WAIT;
+        for source in sources {
+            loop {
+                match self.summary(source).await.map(|it| is_met(&it)) {
+                    Ok(true) => break,
+                    Ok(false) if Instant::now() < deadline => {}
+                    _ => return false,
+                }
+                tokio::time::sleep(limits::FORWARD_RETRY).await;
+            }
+        }
+        true
     }
 
     pub(super) async fn summary(&self, source: &Source) -> Result<Summary, BrokerError> {

@@ -126,6 +126,7 @@ impl View {
     /// creator of their queue.
     pub(super) fn caller_of(&self, sponsor: Sponsor<'_>) -> Option<Caller> {
         match sponsor {
+            Sponsor::Checked => None,
             Sponsor::Owner(name) => {
                 self.queue(name)?.owners.dead_topic.as_ref().map(Caller::of_owner)
             }

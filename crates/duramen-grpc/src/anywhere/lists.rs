@@ -74,8 +74,7 @@ impl Unary<'_> {
             return self.typed(None, request).await;
         }
         let broker = &self.node.broker;
-        let nodes =
-            require_level(broker).and_then(|()| broker.housekeeping().node_ids(&self.session));
+        let nodes = require_level(broker).and_then(|()| broker.peers().node_ids(&self.session));
         let (_, nodes) = nodes.map_err(|error| status(&error))?;
         let deadline = Instant::now() + LEADER_WAIT;
         while Instant::now() < deadline {

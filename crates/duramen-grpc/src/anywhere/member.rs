@@ -61,7 +61,7 @@ impl Link {
         };
         let node = self.coordinator(&join.group).await?;
         let requests = Box::pin(one(first).chain(requests));
-        if node == self.broker.housekeeping().node_id() {
+        if node == self.broker.peers().node_id() {
             let mut responses = member::stream(
                 &self.env,
                 Arc::clone(&self.broker),

@@ -106,7 +106,7 @@ impl Unary<'_> {
             match error.code() {
                 // Another node may have created the topic a moment ago.
                 ErrorCode::UnknownTopic if !is_fresh => {
-                    if self.node.broker.housekeeping().refresh_metadata().await.is_err() {
+                    if self.node.broker.metadata().refresh().await.is_err() {
                         return Err(lost.unwrap_or(failed));
                     }
                     is_fresh = true;
@@ -135,7 +135,7 @@ impl Unary<'_> {
     /// Runs the call once, at a node or else here.
     pub(super) async fn at(&self, node: Option<NodeId>, message: Bytes) -> Result<Bytes, Status> {
         let broker = &self.node.broker;
-        let Some(node) = node.filter(|it| *it != broker.housekeeping().node_id()) else {
+        let Some(node) = node.filter(|it| *it != broker.peers().node_id()) else {
             return self.here(message).await;
         };
         match ask(broker, &self.session, node, Action::Call(self.path.clone(), message)).await? {

@@ -44,7 +44,7 @@ pub(super) async fn receive(
     let standing = Standing { priority: request.worker_priority, ..Standing::default() };
     let series = if request.key_series { Series::ByAge } else { Series::Off };
     let extras = series.into();
-    let wanted = ReceiveRequest { take, preferred, partitions: None, standing, extras };
+    let wanted = ReceiveRequest { preferred, standing, extras, ..take.into() };
     let meter = session.reads();
     meter.check()?;
     let Some(received) = broker.queues().receive(session, &request.queue, &wanted, account).await?

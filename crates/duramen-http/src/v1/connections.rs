@@ -55,7 +55,7 @@ impl Question for Connected {
 
     async fn answer(&self, broker: &Broker, session: &Session) -> Reply<Self::Answer> {
         session.authorize(Operation::Describe, Resource::Cluster)?;
-        let (node, is_match) = (broker.housekeeping().node_id().get(), searcher(self.0.as_deref()));
+        let (node, is_match) = (broker.peers().node_id().get(), searcher(self.0.as_deref()));
         let rows = broker.places().occupants().into_iter().map(|it| ConnectionRow {
             address: it.peer.to_string(),
             protocol: it.protocol.to_owned(),

@@ -111,7 +111,7 @@ fn bindings(context: &Context, query: &ListQuery, end: &Destination) -> Reply<Bi
             && is_visible(context, &it.destination.queue())
     });
     let ((listed, page), listener) =
-        (query.by_position(all)?, context.broker.housekeeping().amqp_listener());
+        (query.by_position(all)?, context.broker.peers().amqp_listener());
     let rows = listed.iter().map(|it| BindingRow {
         source: named(&it.source),
         routing_key: it.key.clone(),

@@ -100,7 +100,7 @@ pub(super) async fn keep(context: Context, _: Nothing, _: Nothing) -> Reply<Leav
 
 pub(super) async fn hand_over(context: Context, _: Nothing, _: Nothing) -> Reply<HandedOver> {
     let node = NodeId::new(context.path("node")?);
-    if !context.broker.housekeeping().node_ids(&context.session)?.1.contains(&node) {
+    if !context.broker.peers().node_ids(&context.session)?.1.contains(&node) {
         return Err(ApiError::invalid(format_args!("the cluster has no node {node}")));
     }
     context.ask(node, &HandOver {}).await
@@ -135,7 +135,7 @@ impl Question for HandOver {
         let led = broker.admin().hand_over(session, None).await?;
         let moved = led.iter().filter(|(_, is_moved)| *is_moved).count();
         Ok(HandedOver {
-            node: broker.housekeeping().node_ids(session)?.0.get(),
+            node: broker.peers().node_ids(session)?.0.get(),
             moved,
             failed: led.len() - moved,
         })

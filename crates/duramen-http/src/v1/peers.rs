@@ -57,12 +57,11 @@ impl<A> Survey<A> {
 impl Context {
     pub(super) async fn ask<Q: Question>(&self, node: NodeId, question: &Q) -> Reply<Q::Answer> {
         let (broker, session) = (&self.broker, &self.session);
-        if node == broker.housekeeping().node_ids(session)?.0 {
+        if node == broker.peers().node_ids(session)?.0 {
             return Box::pin(question.answer(broker, session)).await;
         }
         let json = serde_json::to_string(question).map_err(ApiError::invalid)?;
-        let asking =
-            broker.housekeeping().relay(session, node, format!("{}\n{json}", Q::NAME).into());
+        let asking = broker.peers().relay(session, node, format!("{}\n{json}", Q::NAME).into());
         let answer = match timeout(question.timeout(), asking).await {
             Ok(Err(BrokerError::NoLeader)) => {
                 return Err(ApiError::new(
@@ -77,7 +76,7 @@ impl Context {
 
     /// Asks all nodes at the same time. Fails only if this node's own answer is an error.
     pub(super) async fn ask_all<Q: Question>(&self, question: &Q) -> Reply<Survey<Q::Answer>> {
-        let (own, mut nodes) = self.broker.housekeeping().node_ids(&self.session)?;
+        let (own, mut nodes) = self.broker.peers().node_ids(&self.session)?;
         nodes.retain(|node| *node != own);
         nodes.insert(0, own);
         let asked: Vec<_> = nodes.iter().map(|node| self.ask(*node, question)).collect();

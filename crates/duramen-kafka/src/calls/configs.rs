@@ -221,7 +221,7 @@ async fn alter(
             let reason = "only topics and groups have settings that clients can change";
             return Err((code::INVALID_REQUEST, reason.to_owned()));
         }
-        context.broker.housekeeping().catch_up().await.map_err(|error| failure(&error))?;
+        context.broker.metadata().catch_up().await.map_err(|error| failure(&error))?;
         if resource_type == GROUP {
             // No setting of a group is a list, and `AlterConfigs` must not reset the settings of a
             // queue that Kafka's tools do not know. The plan therefore gets no current values.

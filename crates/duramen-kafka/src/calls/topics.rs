@@ -114,7 +114,7 @@ pub(super) async fn delete_topics(
 ) -> DeleteTopicsResponse {
     let has_ids = request.topics.iter().any(|it| it.name.is_none());
     // Without it, this node could miss the name of a new topic.
-    if has_ids && let Err(error) = context.broker.housekeeping().refresh_metadata().await {
+    if has_ids && let Err(error) = context.broker.metadata().refresh().await {
         let responses = request
             .topics
             .into_iter()

@@ -9,7 +9,7 @@ use duramen_types::{
 use prost::Message;
 use proto::metadata_command::Command as Wire;
 
-use super::queue::{decode_change, encode_change};
+use super::queue::{decode_change, decode_lifetime, encode_change, encode_lifetime};
 use super::{
     BAD_ACCESS, BAD_TOPOLOGY, check_version, decode_cluster_id, decode_new, decode_node,
     decode_old, decode_partitions, decode_settings, decode_topic_id, encode_id, encode_new,
@@ -79,6 +79,7 @@ impl Command {
             Self::DeleteQueue { name, id } => {
                 Wire::DeleteQueue(proto::DeleteQueue { name: name.clone(), id: id.get() })
             }
+            Self::ChangeLifetime(change) => Wire::ChangeLifetime(encode_lifetime(change)),
             Self::ChangeAccess(change) => Wire::ChangeAccess(change.encode().into()),
             Self::ChangeTopology(change) => Wire::ChangeTopology(change.encode().into()),
             Self::RemoveNode(remove) => Wire::RemoveNode(proto::RemoveNode {
@@ -147,12 +148,10 @@ impl Command {
                 name: delete.name,
                 topic: decode_topic_id(&delete.topic_id)?,
             }),
-            Wire::MarkFormed(formed) => formed
-                .marks
-                .into_iter()
-                .map(decode_mark)
-                .collect::<Result<_, _>>()
-                .map(Self::MarkFormed),
+            Wire::MarkFormed(formed) => {
+                let marks = formed.marks.into_iter().map(decode_mark);
+                marks.collect::<Result<_, _>>().map(Self::MarkFormed)
+            }
             Wire::ReplaceReplica(replace) => decode_replace(&replace).map(Self::ReplaceReplicas),
             Wire::AdvanceReplacement(advance) => {
                 decode_advance(&advance).map(Self::AdvanceReplacement)
@@ -173,6 +172,7 @@ impl Command {
             Wire::DeleteQueue(delete) => {
                 Ok(Self::DeleteQueue { name: delete.name, id: QueueId::new(delete.id) })
             }
+            Wire::ChangeLifetime(change) => decode_lifetime(change).map(Self::ChangeLifetime),
             Wire::ChangeAccess(change) => {
                 Change::decode(&change).map(Self::ChangeAccess).map_err(|_| BAD_ACCESS)
             }

@@ -3,10 +3,11 @@
 use bytes::Bytes;
 use duramen_auth::Owner;
 use duramen_proto::internal as proto;
-use duramen_types::{LedgerId, NodeId, QueueId};
+use duramen_types::{LedgerId, NodeId, QueueId, Timestamp};
 
 use super::{decode_settings, decode_topic_id, encode_id, encode_settings};
 use crate::error::DecodeError;
+use crate::lifetime::{LifetimeChange, LifetimeStep, Usage};
 use crate::owners::Owners;
 use crate::queue::{Holder, Queue, QueueChange, Subscription};
 
@@ -80,6 +81,50 @@ pub(super) fn decode_queue(queue: proto::MetadataQueue) -> Result<Queue, DecodeE
             rules: decode_owner(&queue.rules_owner)?,
             push: decode_owner(&queue.push_owner)?,
         },
+    })
+}
+
+pub(super) fn encode_lifetime(change: &LifetimeChange) -> proto::ChangeLifetime {
+    let mut wire = proto::ChangeLifetime {
+        name: change.name.clone(),
+        id: change.id.get(),
+        expected: encode_settings(&change.expected),
+        ..proto::ChangeLifetime::default()
+    };
+    match &change.step {
+        LifetimeStep::Use(at, usage) => {
+            wire.used_at = Some(at.as_millis());
+            wire.usage = usage.map_or("", Usage::name).into();
+        }
+        LifetimeStep::Delete { topics, dead_letter_queue } => {
+            wire.topic_ids = topics.iter().map(|id| encode_id(id.as_bytes())).collect();
+            wire.dead_letter_queue = dead_letter_queue.map(QueueId::get);
+        }
+    }
+    wire
+}
+
+pub(super) fn decode_lifetime(wire: proto::ChangeLifetime) -> Result<LifetimeChange, DecodeError> {
+    let usage = Usage::parse(&wire.usage);
+    if usage.is_none() && !wire.usage.is_empty() {
+        return Err(DecodeError::Field { field: "usage" });
+    }
+    let step = match wire.used_at {
+        Some(millis) => LifetimeStep::Use(Timestamp::from_millis(millis), usage),
+        None => LifetimeStep::Delete {
+            topics: wire
+                .topic_ids
+                .iter()
+                .map(|id| decode_topic_id(id))
+                .collect::<Result<_, _>>()?,
+            dead_letter_queue: wire.dead_letter_queue.map(QueueId::new),
+        },
+    };
+    Ok(LifetimeChange {
+        name: wire.name,
+        id: QueueId::new(wire.id),
+        expected: decode_settings(wire.expected),
+        step,
     })
 }
 

@@ -6,6 +6,7 @@ use duramen_types::{FeatureLevel, LedgerId, QueueId, TopicId};
 
 use super::State;
 use crate::command::Command;
+use crate::lifetime::{LifetimeChange, LifetimeStep};
 use crate::limits::{QUEUE_TOPICS_MAX, QUEUES_MAX};
 use crate::outcome::{Outcome, Refusal};
 use crate::queue::{Queue, QueueChange, Queues, Subscription};
@@ -27,6 +28,11 @@ impl State {
                 read(&change.name).chain(change.topics.iter().map(|it| it.0)).collect()
             }
             Command::DeleteQueue { name, .. } => read(name).collect(),
+            Command::ChangeLifetime(LifetimeChange {
+                name,
+                step: LifetimeStep::Delete { topics, .. },
+                ..
+            }) => read(name).chain(topics.iter().copied()).collect(),
             Command::DeleteRecords { partition, .. } => vec![partition.topic],
             Command::DeleteTopic { topic, .. } => vec![*topic],
             Command::FinalizeLevel { .. } => return None,
@@ -76,11 +82,12 @@ impl State {
         if queue.topics.len() > QUEUE_TOPICS_MAX {
             return Err(Refusal::QueueLimit);
         }
-        queue.settings = self.changed_settings(&queue.settings, &change.set, &change.unset)?;
-        queue.owners.update(change, &queue.settings);
+        let before = std::mem::take(&mut queue.settings);
+        queue.settings = self.changed_settings(&before, &change.set, &change.unset)?;
         if self.level >= FeatureLevel::FOURTEEN {
-            crate::aliases::complete(self, &mut queue, change);
+            crate::aliases::complete(self, &mut queue, &before, change);
         }
+        queue.owners.update(change, &queue.settings);
         Ok(queue)
     }
 

@@ -2,6 +2,7 @@
 
 mod access;
 mod level_four;
+mod lifetime;
 mod queues;
 
 use duramen_types::{Timestamp, TopicPartition};

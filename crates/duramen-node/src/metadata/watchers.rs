@@ -27,7 +27,7 @@ impl Watchers {
         }
         let mut queues = lock(&self.queues);
         topics.iter().filter_map(|topic| queues.get(topic)).for_each(|it| it.send_replace(()));
-        if matches!(command, Command::DeleteTopic { .. }) {
+        if command.deletes_topics() {
             queues.retain(|_, sender| !sender.is_closed());
         }
     }

@@ -9,7 +9,7 @@ pub struct MetadataCommand {
     pub version: u32,
     #[prost(
         oneof = "metadata_command::Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25"
     )]
     pub command: ::core::option::Option<metadata_command::Command>,
 }
@@ -69,6 +69,8 @@ pub mod metadata_command {
         /// Sets a label of the cluster.
         #[prost(message, tag = "24")]
         SetLabel(super::Setting),
+        #[prost(message, tag = "25")]
+        ChangeLifetime(super::ChangeLifetime),
     }
 }
 /// A queue, or a change of one.
@@ -127,6 +129,28 @@ pub struct DeleteQueue {
     pub name: ::prost::alloc::string::String,
     #[prost(fixed64, tag = "2")]
     pub id: u64,
+}
+/// From level 14: records the use of a queue, or deletes it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangeLifetime {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(fixed64, tag = "2")]
+    pub id: u64,
+    /// Unless empty, the queue must have exactly these settings of its lifetime.
+    #[prost(message, repeated, tag = "3")]
+    pub expected: ::prost::alloc::vec::Vec<Setting>,
+    /// The time of the use in milliseconds since 1970. Without it, the queue is deleted.
+    #[prost(int64, optional, tag = "4")]
+    pub used_at: ::core::option::Option<i64>,
+    /// The new value of the setting `usage`; empty keeps it.
+    #[prost(string, tag = "5")]
+    pub usage: ::prost::alloc::string::String,
+    /// What is deleted with the queue. Each topic id has 16 bytes.
+    #[prost(bytes = "bytes", repeated, tag = "6")]
+    pub topic_ids: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(fixed64, optional, tag = "7")]
+    pub dead_letter_queue: ::core::option::Option<u64>,
 }
 /// Moves replicas to the front of their partitions.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -73,8 +73,8 @@ impl Worker {
             .shared
             .node
             .broker
-            .housekeeping()
-            .with_metadata(|state| state.queues().get(&self.name).cloned());
+            .metadata()
+            .read(|state| state.queues().get(&self.name).cloned());
         found.ok()?.filter(|it| is_pushed(it))
     }
 
@@ -104,7 +104,7 @@ impl Worker {
     fn target(&self, queue: Arc<Queue>) -> Result<Target, CallError> {
         let node = &self.shared.node;
         let session = match &queue.owners.push {
-            Some(owner) => node.broker.housekeeping().owner_session(owner),
+            Some(owner) => node.broker.gate().owner_session(owner),
             None => node.broker.gate().anonymous(Ipv4Addr::UNSPECIFIED.into()),
         };
         // Any protocol can write the label, so the check at its creation is not enough.
@@ -227,8 +227,7 @@ impl Worker {
         received: &Received,
         delivery: &Delivery,
     ) -> Result<(), Failure> {
-        let until =
-            self.shared.node.broker.housekeeping().with_metadata(message::position_ids_until)?;
+        let until = self.shared.node.broker.metadata().read(message::position_ids_until)?;
         let message = message::from_record(delivery.record.clone(), &received.source, until);
         let attempt = settings::has_dead_letter_topic(&queue.settings).then_some(delivery.attempt);
         let wrapper = push_config::of(&queue.settings).and_then(|it| it.wrapper);

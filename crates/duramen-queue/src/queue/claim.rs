@@ -1,9 +1,10 @@
-//! Hands expired and overflowed dead letters to a listener that passes them on. One caller has them
-//! at a time, so they keep their order. They stay in the ledger until that caller discards them.
+//! Hands dead letters to the node that routes them through an exchange. One caller has them at a time,
+//! so they keep their order. They stay in the ledger until that caller passes them on or discards them.
 
+use std::ops::Bound;
 use std::time::Duration;
 
-use duramen_types::Offset;
+use duramen_types::{Offset, Timestamp};
 
 use super::messages::Messages;
 use crate::call::{Reply, Ticket};
@@ -13,8 +14,17 @@ use crate::limits;
 use crate::report::Page;
 use crate::round::{Phase, Round};
 
+/// The dead letters that a caller wants.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Scope {
+    /// Below feature level 14: those that have expired or overflowed.
+    Expired,
+    After(Option<(Timestamp, Offset)>),
+}
+
 #[derive(Debug)]
 struct Claim {
+    scope: Scope,
     ticket: Ticket,
     claimant: u64,
     deadline: Duration,
@@ -28,9 +38,9 @@ pub(super) struct Claims {
 }
 
 impl Claims {
-    pub(super) fn add(&mut self, ticket: Ticket, claimant: u64, deadline: Duration) {
+    pub(super) fn add(&mut self, ticket: Ticket, claimant: u64, deadline: Duration, scope: Scope) {
         self.release(claimant);
-        self.waiting.push(Claim { ticket, claimant, deadline });
+        self.waiting.push(Claim { scope, ticket, claimant, deadline });
     }
 
     fn release(&mut self, claimant: u64) {
@@ -60,10 +70,13 @@ impl Claims {
     ) -> Result<(), ReadError> {
         let now = round.now.monotonic;
         self.granted.take_if(|(_, end)| *end <= now);
-        if self.granted.is_none() && !self.waiting.is_empty() {
-            let page = messages.oldest_dead_letters(round)?;
+        for index in 0..self.waiting.len() {
+            if self.granted.is_some() {
+                break;
+            }
+            let page = messages.oldest_dead_letters(round, self.waiting[index].scope)?;
             if !page.messages.is_empty() {
-                let claim = self.waiting.remove(0);
+                let claim = self.waiting.remove(index);
                 self.granted = Some((claim.claimant, now + limits::CLAIM_TIME));
                 round.reply(claim.ticket, Reply::Page(page));
             }
@@ -92,9 +105,16 @@ impl Claims {
 }
 
 impl Messages {
-    fn oldest_dead_letters(&self, round: &mut Round<'_>) -> Result<Page, ReadError> {
+    fn oldest_dead_letters(&self, round: &mut Round<'_>, scope: Scope) -> Result<Page, ReadError> {
         let (mut page, mut bytes) = (Page::default(), 0);
-        for &(_, offset) in self.index.claimable.iter().take(limits::CLAIM_MESSAGES) {
+        let wanted = match scope {
+            Scope::Expired => self.index.claimable.range(..),
+            Scope::After(last) => self
+                .index
+                .dead
+                .range((last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)),
+        };
+        for &(_, offset) in wanted.take(limits::CLAIM_MESSAGES) {
             let Some(message) = self.message(offset) else { continue };
             if self.index.uncopied.contains(&offset) || !self.load_or_wait(round, offset) {
                 break;

@@ -1,4 +1,5 @@
-//! Passes dead letters on: copies them to their topic, and runs the jobs that redrive, move, resend or drop them.
+//! Passes dead letters on: copies them to their topic or to the queues of their exchange, and runs the jobs
+//! that redrive, move, resend or drop them.
 //!
 //! A job's position changes in the same entry as its messages, so a new leader repeats nothing.
 
@@ -11,7 +12,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::dead::is_selected;
 use super::messages::Messages;
-use crate::call::Ticket;
+use crate::call::{Passed, Ticket};
 use crate::error::{QueueError, ReadError};
 use crate::filter::Filter;
 use crate::format::{
@@ -310,4 +311,25 @@ impl Mover {
         round.output_to_topic(to, record);
         Step::Processed
     }
+}
+
+/// Ends routed dead letters in the entry that has their copies. Returns `false` if there is no room yet.
+pub(super) fn pass_on(messages: &mut Messages, round: &mut Round<'_>, all: Vec<Passed>) -> bool {
+    // One batch has many destinations, so a failing one should not hold it up soon.
+    let is_spacious = round.outbox_bytes < crate::limits::OUTBOX_BYTES_MAX / 2;
+    let has_disk = round.partition.copy_delay(Sponsor::Checked, "") == Some(Duration::ZERO);
+    if !all
+        .iter()
+        .flat_map(|it| &it.outputs)
+        .all(|it| has_disk && (is_spacious || round.has_room_to_forward(it.destination.topic)))
+    {
+        return false;
+    }
+    for Passed { offset, outputs } in all {
+        if messages.message(offset).is_some_and(|it| matches!(it.state, State::Dead { .. })) {
+            messages.end(round, offset, End::Moved);
+            outputs.into_iter().for_each(|it| round.output(it.destination, it.record));
+        }
+    }
+    true
 }

@@ -281,3 +281,16 @@ fn routing() -> Box<format::Routing> {
         forward_from: Some(at(4)),
     })
 }
+
+#[test]
+fn calls_of_level_fourteen_keep_their_bytes() {
+    let encode = |call| postcard::to_extend(&call, Vec::new()).unwrap();
+    assert_eq!(
+        encode(Call::Collect { claimant: 2, wait: ms(4_000), after: None }),
+        [26, 2, 4, 0, 0]
+    );
+    assert_eq!(
+        encode(Call::PassOn(vec![Passed { offset: at(3), outputs: Vec::new() }])),
+        [27, 1, 3, 0]
+    );
+}

@@ -51,6 +51,23 @@ fn rejected_message_is_not_claimed() {
 }
 
 #[test]
+fn collected_dead_letters_are_passed_on_once_and_can_be_skipped() {
+    let mut queue = Harness::new("dead.exchange=x", &["m", "m"]);
+    queue.work(2, reject(""));
+    let collect = |queue: &mut Harness, after| {
+        let page = reply!(Page, queue.call(Call::Collect { claimant: 1, wait: ms(0), after }));
+        Vec::from_iter(page.messages.iter().map(|it| (it.time.unwrap(), it.record.offset)))
+    };
+    let [first, second] = collect(&mut queue, None).try_into().unwrap();
+    assert_eq!(collect(&mut queue, Some(first)), [second]);
+    for _ in 0..2 {
+        let passed = vec![Passed { offset: second.1, outputs: Vec::new() }];
+        assert_eq!(queue.call(Call::PassOn(passed)), Ok(Reply::Available(true)));
+    }
+    assert_eq!((collect(&mut queue, None), queue.ended(End::Moved)), (vec![first], 1));
+}
+
+#[test]
 fn worker_whose_share_has_expired_gets_the_next_message() {
     let mut queue = Harness::new("expired=bury", &["m", "ttl=5", "m"]);
     queue.work(2, Outcome::Release);

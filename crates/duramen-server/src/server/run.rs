@@ -325,6 +325,7 @@ async fn open(
             assignor: config.group_assignor,
         },
         rules: Some(duramen_servicebus::rule_language),
+        exchange_format: Some(&duramen_amqp::Format),
         compaction_bytes_per_second: config.compaction_bytes_per_second,
         tier: config.tier.as_ref().map(|tier| tier.open(env)).transpose()?,
     };

@@ -8,7 +8,7 @@ use super::describe::Counts;
 use super::find::Found;
 use super::{Call, Reply, rule};
 use crate::entity::properties::{
-    CREATED, FORWARD_DEAD, FORWARD_TO, Kind, Properties, SESSION, UPDATED,
+    CREATED, FORWARD_DEAD, FORWARD_TO, IDLE, Kind, Properties, SESSION, UPDATED,
 };
 use crate::entity::settings::{Change, edit};
 use crate::entity::{DEAD_LETTERS, FORWARD, NAME, SUBSCRIPTIONS, create, topic_of};
@@ -34,9 +34,8 @@ impl Call<'_> {
                 Condition::Exists.because(format!("The messaging entity '{path}' already exists."))
             );
         }
-        let housekeeping = self.node.broker.housekeeping();
-        housekeeping.refresh_metadata().await?;
-        housekeeping.spread_metadata().await;
+        self.node.broker.metadata().refresh().await?;
+        self.node.broker.metadata().spread().await;
         let found = self.look_up(&name)?.ok_or_else(|| Failure::missing(path))?;
         Ok(self.written(self.describe(&found, &Counts::default())?))
     }
@@ -58,7 +57,8 @@ impl Call<'_> {
             return Ok(false);
         }
         new.set(CREATED, &self.now());
-        let mut changes = new.settings();
+        let mut changes = new.take_lifetime(self.node.broker.metadata().level());
+        changes.extend(new.settings());
         if new.kind == Kind::Topic {
             changes.push((NAME, Some(path.to_owned())));
             return create::topic(self.node, self.user, name, edit(name, &changes).set).await;
@@ -92,7 +92,14 @@ impl Call<'_> {
                 .because("RequiresSession cannot be changed: create another entity"));
         }
         new.set(CREATED, old.get(CREATED));
-        let mut changes = new.changes_from(&old);
+        let mut changes = Vec::new();
+        // An update of another property must not enforce a time that an earlier version has only stored.
+        let is_enforced =
+            matches!(&found, Found::Queue(it) if it.lifetime().idle_timeout.is_some());
+        if is_enforced || old.get(IDLE) != new.get(IDLE) {
+            changes = new.take_lifetime(self.node.broker.metadata().level());
+        }
+        changes.extend(new.changes_from(&old));
         changes.extend(self.forwarding(name, &old, &new).await?);
         self.alter(&found, &changes, true).await?;
         if old.window() != new.window() {

@@ -19,15 +19,12 @@ impl Call<'_> {
         let name = self.node.name_of(path);
         let found = self.existing(&name)?;
         for queue in self.plan_deletion(&name, &found)? {
-            self.queues()
-                .delete_own_topics(self.user, &queue, &[topic_of(&queue.name)], false)
-                .await?;
-            self.queues().delete_known_queue(self.user, &queue.name, queue.id).await?;
+            self.queues().delete_with_topics(self.user, &queue).await?;
         }
         if let Found::Topic(topic) = found {
             self.node.broker.topics().delete_topic(self.user, &topic.name, topic.id).await?;
         }
-        self.node.broker.housekeeping().spread_metadata().await;
+        self.node.broker.metadata().spread().await;
         Ok(Response::default())
     }
 
@@ -59,9 +56,10 @@ impl Call<'_> {
         for queue in &all {
             self.user.authorize(Operation::Delete, Resource::Queue(&queue.name))?;
             let topic = topic_of(&queue.name);
-            let is_own = self.node.broker.housekeeping().with_metadata(|state| {
-                state.topic(&topic).is_some_and(|it| is_topic_of(it, &queue.name))
-            })?;
+            let is_own =
+                self.node.broker.metadata().read(|state| {
+                    state.topic(&topic).is_some_and(|it| is_topic_of(it, &queue.name))
+                })?;
             if is_own {
                 self.user.authorize(Operation::Delete, Resource::Topic(&topic))?;
             }

@@ -58,7 +58,7 @@ impl Found {
 impl Call<'_> {
     /// Finds an entity without checking permissions.
     pub(super) fn look_up(&self, name: &str) -> Result<Option<Found>, Failure> {
-        Ok(self.node.broker.housekeeping().with_metadata(|state| {
+        Ok(self.node.broker.metadata().read(|state| {
             let queue = state.queues().get(name);
             if queue.is_some() || name.contains(SUBSCRIPTIONS) {
                 return queue.cloned().map(Found::Queue);
@@ -93,7 +93,7 @@ impl Call<'_> {
         &self,
         test: impl Fn(&Queue) -> bool,
     ) -> Result<Vec<Arc<Queue>>, Failure> {
-        Ok(self.node.broker.housekeeping().with_metadata(|state| {
+        Ok(self.node.broker.metadata().read(|state| {
             state.queues().iter().filter(|it| test(it)).cloned().collect::<Vec<_>>()
         })?)
     }
@@ -117,9 +117,10 @@ impl Call<'_> {
                 self.subscriptions(&parent)?.into_iter().map(Found::Queue).collect()
             }
             Kind::Topic => {
-                let names = self.node.broker.housekeeping().with_metadata(|state| {
-                    state.topics().map(|it| it.name.clone()).collect::<Vec<_>>()
-                })?;
+                let names =
+                    self.node.broker.metadata().read(|state| {
+                        state.topics().map(|it| it.name.clone()).collect::<Vec<_>>()
+                    })?;
                 names
                     .iter()
                     .filter_map(|it| self.look_up(it).transpose())

@@ -69,7 +69,9 @@ pub(crate) async fn queue(
 ) -> Result<bool, Failure> {
     check_name(name)?;
     let queues = node.broker.queues();
+    let is_temporary = settings.contains_key(keys::IDLE_TIMEOUT.name()).then_some(true);
     let owned = |name: &str, settings| OwnedQueue {
+        is_temporary,
         topics: vec![(topic_of(name), 1)],
         ..OwnedQueue::new(name, settings)
     };
@@ -100,7 +102,7 @@ pub(crate) async fn queue(
     } else {
         is_new(queues.create_queue(user, edit, 0).await)?
     };
-    node.broker.housekeeping().spread_metadata().await;
+    node.broker.metadata().spread().await;
     Ok(is_new)
 }
 

@@ -16,6 +16,7 @@ pub(crate) const SESSION: &str = "RequiresSession";
 pub(crate) const TTL: &str = "DefaultMessageTimeToLive";
 pub(crate) const BURIES: &str = "DeadLetteringOnMessageExpiration";
 pub(crate) const DELIVERIES: &str = "MaxDeliveryCount";
+pub(crate) const IDLE: &str = "AutoDeleteOnIdle";
 pub(crate) const STATE: &str = "Status";
 pub(crate) const FORWARD_TO: &str = "ForwardTo";
 pub(crate) const FORWARD_DEAD: &str = "ForwardDeadLetteredMessagesTo";
@@ -86,7 +87,7 @@ const TABLE: &[(&str, &[Kind], Type, &str)] = &[
     ("AccessedAt", ALL, Type::Output, NO_TIME),
     ("UserMetadata", ALL, Type::Text, ""),
     ("SupportOrdering", TARGETS, Type::Flag, "true"),
-    ("AutoDeleteOnIdle", ALL, Type::Duration, NEVER),
+    (IDLE, ALL, Type::Duration, NEVER),
     (PARTITIONED, TARGETS, Type::Flag, "false"),
     ("EntityAvailabilityStatus", ALL, Type::Output, "Available"),
     (FORWARD_DEAD, SOURCES, Type::Path, ""),

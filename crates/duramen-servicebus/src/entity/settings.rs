@@ -6,10 +6,11 @@ use duramen_broker::{BrokerError, QueueEdit};
 use duramen_metadata::Settings;
 use duramen_queue::Policy;
 use duramen_queue::keys::{self, Bury, Span};
+use duramen_types::FeatureLevel;
 
 use super::properties::{
-    BURIES, DELIVERIES, DETECTS, FORWARD_DEAD, FORWARD_TO, Kind, LOCK, PARTITIONED, Properties,
-    SESSION, STATE, TTL, WINDOW,
+    BURIES, DELIVERIES, DETECTS, FORWARD_DEAD, FORWARD_TO, IDLE, Kind, LOCK, PARTITIONED,
+    Properties, SESSION, STATE, TTL, WINDOW,
 };
 use super::{FORWARD, STATUS, TOPIC_TTL, topic_of};
 use crate::error::{Condition, Failure};
@@ -63,6 +64,10 @@ impl Properties {
         let policy = Policy::parse("", settings).map_err(BrokerError::from)?;
         all.set_millis(LOCK, policy.lease.as_millis().try_into().ok());
         all.set_millis(TTL, policy.ttl_ms);
+        all.set_millis(
+            IDLE,
+            keys::IDLE_TIMEOUT.millis(settings).and_then(|it| it.max(1_000).try_into().ok()),
+        );
         all.set_millis(WINDOW, policy.duplicate_window_ms);
         all.set(DETECTS, &policy.duplicate_window_ms.is_some().to_string());
         all.set(SESSION, &policy.has_sessions.to_string());
@@ -99,6 +104,20 @@ impl Properties {
 
     pub(crate) fn window(&self) -> Change {
         keys::DEDUP_WINDOW.change(self.span(WINDOW).filter(|_| self.is_on(DETECTS)))
+    }
+
+    /// Moves `AutoDeleteOnIdle` into settings. For a topic or below feature level 14, it is only stored.
+    pub(crate) fn take_lifetime(&mut self, level: FeatureLevel) -> Vec<Change> {
+        if self.kind == Kind::Topic || level < FeatureLevel::FOURTEEN {
+            return Vec::new();
+        }
+        let timeout = self.span(IDLE);
+        self.values.remove(IDLE);
+        let mut all = vec![keys::IDLE_TIMEOUT.change(timeout)];
+        if self.kind == Kind::Subscription {
+            all.push(keys::IDLE_SENDS.change(timeout.and(Some("ignore"))));
+        }
+        all
     }
 
     /// Checks the ranges of the queue engine, so that errors name the property.

@@ -61,7 +61,7 @@ pub(crate) struct Targets<'a> {
 
 impl<'a> Targets<'a> {
     pub(crate) fn new(node: &'a Node, user: &'a Session) -> Self {
-        let is_direct = node.broker.housekeeping().level() >= FeatureLevel::FOURTEEN;
+        let is_direct = node.broker.metadata().level() >= FeatureLevel::FOURTEEN;
         Self { node, user, is_direct, known: BTreeMap::new() }
     }
 
@@ -96,7 +96,7 @@ impl<'a> Targets<'a> {
     pub(super) async fn first(&mut self, path: &str) -> Result<Arc<Target>, Failure> {
         let node = self.node;
         node.check_level()?;
-        node.broker.housekeeping().check_routes_are_current()?;
+        node.broker.metadata().check_routes_are_current()?;
         let name = node.name_of(path);
         if path.is_empty() || path.contains("/$") || name.contains(SUBSCRIPTIONS) {
             return Err(
@@ -104,9 +104,16 @@ impl<'a> Targets<'a> {
             );
         }
         if let Some(target) = self.look_up(&name)? {
+            if let Some(queue) = target
+                .queue
+                .as_ref()
+                .filter(|it| it.settings.contains_key(keys::IDLE_TIMEOUT.name()))
+            {
+                node.broker.queues().note_send(queue).await?;
+            }
             return Ok(target);
         }
-        persist(|| node.broker.housekeeping().refresh_metadata()).await?;
+        persist(|| node.broker.metadata().refresh()).await?;
         let name = node.name_of(path);
         if node.creates_entities && self.look_up(&name)?.is_none() {
             Box::pin(create::at_first_use(node, self.user, path, Use::Manage)).await?;
@@ -141,7 +148,7 @@ impl<'a> Targets<'a> {
     fn look_up(&self, name: &str) -> Result<Option<Arc<Target>>, Failure> {
         let topic = topic_of(name);
         self.user.authorize(Operation::Write, Resource::Topic(&topic))?;
-        let found = self.node.broker.housekeeping().with_metadata(|state| {
+        let found = self.node.broker.metadata().read(|state| {
             let topic = Arc::clone(state.topic(&topic).filter(|it| !it.is_reserved())?);
             let readers = state.queues().of_topic(topic.id).map(|(_, it)| Arc::clone(it));
             Some((readers.collect::<Vec<_>>(), topic))

@@ -29,7 +29,7 @@ pub(crate) async fn manage(
     operation: &str,
     body: &Value,
 ) -> Result<Value, Failure> {
-    persist(|| broker.housekeeping().refresh_metadata()).await?;
+    persist(|| broker.metadata().refresh()).await?;
     let store = Store::open(broker, user, queue)?;
     let name = field(body, "rule-name").and_then(as_text).unwrap_or_default();
     match operation {

@@ -82,7 +82,7 @@ impl<'a> Store<'a> {
     async fn alter(&self, set: Settings, unset: Vec<String>) -> Result<(), Failure> {
         let edit = QueueEdit { name: self.queue.name.clone(), set, unset, ..QueueEdit::default() };
         self.broker.queues().alter_known_queue(self.user, edit).await?;
-        self.broker.housekeeping().spread_metadata().await;
+        self.broker.metadata().spread().await;
         Ok(())
     }
 }

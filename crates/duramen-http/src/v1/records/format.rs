@@ -97,7 +97,7 @@ impl Decoders {
             let pause = if is_stuck { limits::SCHEMAS_RETRY } else { Duration::ZERO };
             known.retry_at = loaded.ok().flatten().is_none().then(|| Instant::now() + pause);
         }
-        Known { amqp: context.broker.housekeeping().amqp_listener(), ..known.clone() }
+        Known { amqp: context.broker.peers().amqp_listener(), ..known.clone() }
     }
 }
 

@@ -35,7 +35,7 @@ pub(crate) fn list(context: &Context) -> impl Iterator<Item = ListedGroup> {
 pub(crate) async fn delete(context: &Context, group: &GroupName) -> Result<(), BrokerError> {
     let (broker, session, name) = (&context.broker, context.session(), group.as_str());
     if broker.queues().known_queue(&session, name)?.is_some() {
-        broker.housekeeping().refresh_metadata().await?;
+        broker.metadata().refresh().await?;
     }
     let queue = broker.queues().known_queue(&session, name)?;
     let queue = queue

@@ -163,7 +163,8 @@ fn labels_are_limited_per_owner_and_per_cluster() {
 fn dead_letter_setting_belongs_to_its_last_author() {
     use duramen_auth::{Identity, Owner, Proof};
 
-    use crate::owners::{DEAD_EXCHANGE, DEAD_ROUTING_KEY, DEAD_TOPIC, Owners};
+    use crate::aliases::amqp::{DEAD_EXCHANGE, DEAD_ROUTING_KEY};
+    use crate::owners::{DEAD_TOPIC, Owners};
 
     let mut log = with_queue();
     log.apply(Command::FinalizeLevel { level: FeatureLevel::SEVEN });

@@ -43,7 +43,7 @@ impl Dice {
             ("order", "none"),
         ]);
         let mut rules = Rules::default().with(first.0, first.1);
-        for Setting { name, .. } in SETTINGS {
+        for Setting { name, .. } in DELIVERY_SETTINGS {
             let values = rules::values(name);
             let new = rules.with(name, self.pick(values));
             assert_eq!(Policy::parse("billing", &new.explicit()).is_ok(), new.is_valid());

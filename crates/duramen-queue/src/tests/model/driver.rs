@@ -208,7 +208,7 @@ impl Driver {
     }
 
     fn alter(&mut self) {
-        let Setting { name, default, .. } = self.dice.pick(&SETTINGS);
+        let Setting { name, default, .. } = self.dice.pick(&DELIVERY_SETTINGS);
         let value = self.dice.pick(&[rules::values(name), &[default]].concat());
         let new = self.model.rules.with(name, value);
         let old = &self.queue.definitions.policies[&FIRST];

@@ -55,7 +55,7 @@ impl Reached {
             ("job", variants::<JobAction>()),
             ("rule", RULES.map(str::to_owned).into()),
         ];
-        for Setting { name, .. } in SETTINGS {
+        for Setting { name, .. } in DELIVERY_SETTINGS {
             required.push((name, rules::values(name).iter().map(|it| it.to_string()).collect()));
         }
         let mut missing = Vec::new();

@@ -44,7 +44,7 @@ pub(super) struct Rules(BTreeMap<&'static str, &'static str>);
 
 impl Default for Rules {
     fn default() -> Self {
-        Self(SETTINGS.iter().map(|it| (it.name, it.default)).collect())
+        Self(DELIVERY_SETTINGS.iter().map(|it| (it.name, it.default)).collect())
     }
 }
 
@@ -57,7 +57,7 @@ impl Rules {
 
     /// Returns the settings that differ from their defaults.
     pub(super) fn explicit(&self) -> BTreeMap<String, String> {
-        let changed = SETTINGS.iter().filter(|it| !self.is(it.name, it.default));
+        let changed = DELIVERY_SETTINGS.iter().filter(|it| !self.is(it.name, it.default));
         changed.map(|it| (it.name.to_owned(), self.text(it.name).to_owned())).collect()
     }
 

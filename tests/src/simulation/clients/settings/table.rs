@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use duramen_queue::{SETTINGS, Setting};
+use duramen_queue::{DELIVERY_SETTINGS, Setting};
 
 use crate::simulation::plan::DEAD_TASKS;
 use crate::simulation::rng::Rng;
@@ -81,7 +81,8 @@ pub(super) struct Settings {
 impl Settings {
     pub(super) fn draw(rng: &Rng, partitions: u32) -> Self {
         let mut settings = Self::default();
-        let others = SETTINGS.iter().map(|it| it.name).filter(|name| !FIXED.contains(name));
+        let others =
+            DELIVERY_SETTINGS.iter().map(|it| it.name).filter(|name| !FIXED.contains(name));
         for name in FIXED.into_iter().chain(others) {
             let (percent, values) = choices(name);
             if values.is_empty() || !settings.can_have(name, partitions) {
@@ -173,7 +174,7 @@ mod tests {
     #[test]
     fn seeds_draw_values_for_every_setting() {
         let drawn = drawn();
-        for Setting { name, default, .. } in SETTINGS {
+        for Setting { name, default, .. } in DELIVERY_SETTINGS {
             assert!(drawn.iter().any(|it| it.first(name) != default), "{name} has no values");
             let is_altered = drawn.iter().any(|it| it.first(name) != it.last(name));
             assert_eq!(is_altered, !FIXED.contains(&name), "{name}");

@@ -11,7 +11,7 @@ use duramen_boxed::boxed;
 use duramen_types::{FeatureLevel, NodeId};
 use futures::future::BoxFuture;
 
-use super::Housekeeping;
+use super::Peers;
 use crate::access::authorize::Caller;
 use crate::access::session::Session;
 use crate::error::BrokerError;
@@ -19,13 +19,13 @@ use crate::forward::format::{Answer, Failure, PeerCall};
 use crate::forward::send::send;
 use crate::limits;
 
-/// Answers the questions of [`Housekeeping::relay`].
+/// Answers the questions of [`Peers::relay`].
 pub trait Relay: fmt::Debug + Send + Sync {
     /// Returns the encoded answer or error. The future is dropped if the asking node gives up.
     fn answer(&self, session: Session, question: Bytes) -> BoxFuture<'_, Bytes>;
 }
 
-impl Housekeeping {
+impl Peers {
     /// Sets the receiver of questions from other nodes. Call this once, before [`crate::Broker::run`].
     pub fn set_relay(&self, relay: Arc<dyn Relay>) {
         self.relay.get_or_init(|| relay);
@@ -76,7 +76,7 @@ impl Housekeeping {
     }
 }
 
-impl Housekeeping {
+impl Peers {
     /// Sets the receiver of the questions of [`Self::relay_grpc`].
     pub fn set_grpc_relay(&self, relay: Weak<dyn Relay>) {
         self.grpc.get_or_init(|| relay);

@@ -108,7 +108,8 @@ impl Node {
                 return Ok(wait);
             }
             // Waiting messages should not be leased.
-            let payer = self.dead_letter_owner(queue).unwrap_or_else(|| session.clone());
+            let payer =
+                self.broker.queues().exchange_owner(&queue.0).unwrap_or_else(|| session.clone());
             payer.writes().wait_for_short_debt().await;
             // A long backlog must not keep an outdated setting in use.
             if self.current(queue)?.is_none_or(|it| !Arc::ptr_eq(&it.0, &queue.0)) {
