@@ -350,8 +350,8 @@ def test_reply_queue_gets_what_was_sent_while_its_consumer_was_cancelled(cluster
 def test_queue_with_a_consumer_returns_if_it_was_marked_as_ended(cluster, sender, receiver, name):
     receiver.queue_declare(name, auto_delete=True)
     consumer = Consumer(receiver, name)
-    duramen(cluster, f"queue alter {name} --set label.amqp.ended-at=1")
-    wait_for(lambda: "ended-at" not in duramen(cluster, f"queue describe {name} --json") and exists(sender, name))
+    duramen(cluster, f"queue alter {name} --set label.amqp.ended-at=1", node=1)
+    wait_for(lambda: '"consumed"' in duramen(cluster, f"queue describe {name} --json", node=1) and exists(sender, name))
     sender.basic_publish("", name, "kept", mandatory=True)
     assert consumer.until(1) == ["kept"]
 

@@ -1,4 +1,4 @@
-"""Restores temporary AMQP queues while the listener cleans up."""
+"""Restores temporary AMQP queues while the reaper cleans up."""
 
 import subprocess
 import threading
@@ -6,25 +6,27 @@ from concurrent.futures import ThreadPoolExecutor
 
 from secured import HOST, PATIENCE, PROGRAM, Servers, free_ports, wait_for
 from simple_store import Handler
-from test_amqp import connect, drain, exists
-from test_backup_contents import S3, Node, old, store  # noqa: F401
+from test_amqp import Consumer, connect, drain, exists
+from test_amqp_upgrade import old_cluster
+from test_backup_contents import S3, Node, store  # noqa: F401
 
-LABELS = {
-    "exclusive": {"owner": "1 7"},
-    "consumed": {"auto-delete": "true", "consumed": "true"},
-    "expiring": {"x-expires": "3600000", "used-at": "1"},
-}
+DECLARATIONS = {"exclusive": {"exclusive": True}, "consumed": {"auto_delete": True}, "expiring": {"arguments": {"x-expires": 3_600_000}}}
+TOPICS = " ".join(f"--topic {it}" for it in DECLARATIONS)
 
 
-def test_restore_is_not_disturbed_by_the_deletion_of_temporary_queues(old, store, tmp_path, monkeypatch):  # noqa: F811
-    # The old node has no AMQP listener, so it keeps the queues.
-    for name, labels in LABELS.items():
-        old.create(name, options=f"--partitions 1 -c label.amqp.temporary=true -c label.created-for-queue={name}")
-        old(f"produce {name}", ["kept"])
-        settings = [f"--set=label.amqp.{key}={value}" for key, value in {"id": "1", **labels}.items()]
-        command = [PROGRAM, "queue", "create", name, "--topic", name, "--set=start=earliest", *settings]
-        subprocess.run(command, env=old.env, check=True, timeout=PATIENCE)
-    old(f"backup {S3}")
+def test_restore_is_not_disturbed_by_the_deletion_of_temporary_queues(store, tmp_path, monkeypatch):  # noqa: F811
+    # In the old cluster, the lifetimes are labels, and an exclusive queue has a topic. The connection keeps the queues.
+    (tmp_path / "old").mkdir()
+    with old_cluster(tmp_path / "old") as old, connect(old.address("amqp")) as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        for name, declaration in DECLARATIONS.items():
+            channel.queue_declare(name, **declaration)
+            channel.basic_publish("", name, "kept")
+        Consumer(channel, "consumed")
+        old.run("queue alter expiring --set label.amqp.used-at=1")
+        env = {"DURAMEN_SERVERS": old.address("grpc"), **store.variables()}
+        subprocess.run([PROGRAM, "backup", S3], env=env, check=True, timeout=PATIENCE)
 
     filling, may_fill, get = threading.Event(), threading.Event(), Handler.do_GET
 
@@ -40,9 +42,9 @@ def test_restore_is_not_disturbed_by_the_deletion_of_temporary_queues(old, store
     with Servers(tmp_path / "new", 1, f"--amqp-listen {address}") as servers, ThreadPoolExecutor(1) as pool:
         servers.start([1], "off")
         new, channel = Node(servers, tmp_path, store), connect(address).channel()
-        restored = pool.submit(new, f"restore {S3}")
+        restored = pool.submit(new, f"restore {S3} {TOPICS}")
         assert filling.wait(PATIENCE)
-        # A sweep handles the queues in the order of their names.
+        # The restored queues would end before this one.
         new.create("z-last")
         new("queue create z-last --topic z-last --set label.amqp.id=1 --set label.amqp.consumed=true")
         wait_for(lambda: "z-last" not in "".join(new("queue list --json")))

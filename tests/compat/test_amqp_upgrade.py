@@ -4,6 +4,7 @@ from contextlib import contextmanager
 
 import pytest
 import test_amqp
+from old_data.contents import explicit
 from old_data.nodes import Nodes
 from pika import BasicProperties as Properties
 from secured import PROGRAM, wait_for
@@ -79,6 +80,38 @@ def test_priority_queue_keeps_its_messages_after_losing_one_topic(nodes, name):
         sender.basic_publish("", name, "lost")
 
 
+POLLED = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "expired", "x-message-ttl": 3_600_000}
+
+
+def declare_labelled_queues(channel):
+    channel.queue_declare("expired")
+    channel.queue_declare("polled", arguments=POLLED)
+    channel.queue_declare("unused", auto_delete=True)
+    channel.queue_declare("lasting", arguments={"x-expires": 3_600_000})
+    # The short times end after `finalize`.
+    channel.queue_declare("brief", arguments={"x-expires": 6000})
+    for body, expiration in ("short", "6000"), ("long", "600000"), ("plain", None):
+        channel.basic_publish("", "polled", body, Properties(content_type="text/plain", headers={"a": 1}, expiration=expiration))
+
+
+def check_converted_queues(nodes, channel):
+    def settings():
+        return {it["name"]: explicit(it["settings"]) for it in nodes.json("queue list")}
+
+    letters = Consumer(channel, "expired", auto_ack=True)
+    assert letters.until(1) == ["short"] and letters[0][1].headers["x-death"][0]["original-expiration"] == "6000"
+    wait_for(lambda: "brief" not in settings())
+    found = settings()
+    assert found["polled"].items() >= {"dead.exchange": "", "dead.routing.key": "expired", "expired": "bury"}.items() and "ttl" in found["polled"]
+    assert (found["unused"]["auto.delete"], found["lasting"]["idle.sends"]) == ("on", "ignore")
+    assert {"idle.timeout", "used.at"} <= set(found["lasting"])
+    assert channel.queue_declare("polled", arguments=POLLED).method.message_count == 2
+    channel.basic_reject(channel.basic_get("polled")[0].delivery_tag, requeue=False)
+    assert (letters.until(2), drain(channel, "polled")) == (["short", "long"], ["plain"])
+    channel.basic_cancel(Consumer(channel, "unused").tag)
+    assert not exists(channel, "unused")
+
+
 def test_clients_continue_across_finalize(tmp_path):
     with old_cluster(tmp_path) as nodes:
         sender, receiver = channels(nodes)
@@ -93,6 +126,7 @@ def test_clients_continue_across_finalize(tmp_path):
                 sender.basic_publish("", "ranked", it, Properties(priority=int(it)))
 
         send("019")
+        declare_labelled_queues(sender)
         nodes.run("cluster finalize")
         wait_for(lambda: "amqp.exchange." not in nodes.run("queue list --json"))
         assert "label.amqp.consumers" not in nodes.run("queue list --json")
@@ -105,3 +139,4 @@ def test_clients_continue_across_finalize(tmp_path):
         receiver.basic_cancel(consumer.tag)
         with refused(404):
             sender.exchange_declare("news", passive=True)
+        check_converted_queues(nodes, fresh(sender))

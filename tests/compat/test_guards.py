@@ -77,13 +77,13 @@ def test_dead_letter_needs_the_permissions_of_the_user_who_has_set_the_exchange(
     node.run(f"queue alter shop.labelled --set {KEY}=payments", password_login("shop"))
     for queue in "shop.declared", "shop.labelled":
         shop.basic_publish("", queue, queue)
-        reader = fresh(admin)
-        with refused(403, "dead-letter exchange"):
-            reader.basic_reject(reader.basic_get(queue)[0].delivery_tag, requeue=False)
-            ready(reader, queue)
-        wait_for(lambda: ready(admin, queue) == 1)
+        admin.basic_reject(admin.basic_get(queue)[0].delivery_tag, requeue=False)
+        assert ready(admin, queue) == 0
+    node.wait_for_event("refused", "shop", "payments")
+    for queue in "shop.declared", "shop.labelled":
+        assert node.json(f"queue describe {queue}")["partitions"][0]["dead"] == 1
+        assert f"{queue}: dead.exchange=, dead.routing.key=payments: " in str(node.affected("dead-letters-held"))
     assert drain(admin, "payments") == []
-    assert f"shop.declared: {EXCHANGE}=, {KEY}=payments: " in str(node.affected("dead-letters-held"))
 
 
 def test_label_with_a_schema_needs_describe_for_it(node):
@@ -137,7 +137,7 @@ def test_doctor_warns_of_an_owner_that_may_write_nowhere(node):
     node.json("acl add --for setup --allow create,read --topic planned")
     node.json("acl add --for setup --allow create,describe --queue planned")
     node.channel("setup").queue_declare("planned", arguments={"x-dead-letter-exchange": "retries"})
-    assert f"planned: {EXCHANGE}=retries: " in str(node.affected("dead-letters-held"))
+    assert "planned: dead.exchange=retries: " in str(node.affected("dead-letters-held"))
 
 
 def test_labels_need_the_permissions_of_their_effects(node):
@@ -175,7 +175,7 @@ def test_setting_from_a_backup_works_and_is_listed_until_it_has_an_owner(tmp_pat
         shop = new.tenant("shop")
         shop.basic_publish("", "shop.wait", "late")
         assert wait_for(lambda: drain(shop, "shop.jobs")) == ["late"]
-        assert new.affected("dead-letter-owner") == [f"shop.wait: {EXCHANGE}=, {KEY}=shop.jobs"]
+        assert new.affected("dead-letter-owner") == ["shop.wait: dead.exchange=, dead.routing.key=shop.jobs"]
         new.run(f"queue alter shop.wait --set {EXCHANGE}=", password_login("shop"))
         assert new.affected("dead-letter-owner") == []
 

@@ -132,12 +132,18 @@ def test_large_batches_are_accepted_from_finalize(tmp_path):
         assert len(nodes.run("consume scans")) == len(line)
 
 
-def migrate(expected):
+def migrate(nodes, expected):
     """Feature level 9 moves the exchanges out of the queues, and allows larger AMQP messages."""
     expected["queues"] = {name: it for name, it in expected["queues"].items() if not name.startswith("amqp.exchange.")}
     for name, topic in expected["topics"].items():
         if name.startswith("amqp"):
             topic["config"]["max.message.bytes"] = str(17 << 20)
+    # Feature level 14 lets a polled queue keep its dead letters for the exchange.
+    converted = {"dead.exchange": "shop-dead", "dead.letters": "keep", "dead.retention": "unlimited", "expired": "bury", "max.priority": "2"}
+    expected["queues"]["amqp@orders"]["settings"] |= converted
+    # With priorities, it reads its backlog without a worker.
+    expected["queues"]["amqp@orders"]["partitions"][1] |= {"backlog": 0, "ready": 1}
+    wait_for(lambda: nodes.json("queue describe amqp@orders")["partitions"][1].get("ready") == 1, "amqp@orders keeps its backlog")
 
 
 def test_directories_of_c73e512_open_whole(tmp_path):
@@ -151,7 +157,7 @@ def test_directories_of_c73e512_open_whole(tmp_path):
         assert nodes.sealed_bytes("changelog") > 300 * full_state.TRANSACTIONS
         nodes.run("cluster finalize")
         wait_for(lambda: nodes.sealed_bytes("changelog") < 30 * full_state.TRANSACTIONS, "the changelog did not shrink")
-        migrate(old["contents"])
+        migrate(nodes, old["contents"])
         check_after_writes_and_restart(nodes, old["contents"], contents.EVERYTHING)
         check_producer_continues(nodes, old["kept"])
         check_credentials(nodes, old["kept"])
@@ -170,6 +176,6 @@ def test_backup_of_c73e512_is_restored_whole(tmp_path):
         assert verified["sound"] and len(verified["backups"]) == 2
         nodes.start([1])
         nodes.run("restore ../backup")
-        migrate(old["restored"])
+        migrate(nodes, old["restored"])
         contents.check(contents.read_restored(nodes), old["restored"])
         check_routing(nodes)

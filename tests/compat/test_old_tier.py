@@ -73,7 +73,8 @@ def check_periodic_message_returns(nodes, group):
 
 
 def migrate(nodes, expected):
-    """Feature level 14 turns the label of ForwardTo into a setting. The queue then reads its backlog without a worker."""
+    """Feature level 14 turns labels into settings. A queue with ForwardTo then reads its backlog without a worker."""
+    expected["queues"]["amqp@orders"]["settings"]["dead.exchange"] = "shop-dead"
     name = "bus-events/subscriptions/large"
     expected["queues"][name]["settings"]["forward"] = "bus-inbox"
     # The only record is marked for another subscription.

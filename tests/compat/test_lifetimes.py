@@ -1,0 +1,124 @@
+"""A temporary queue lasts while a client of any protocol uses it. The cases of a test share one wait for the reaper."""
+
+import subprocess
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from azure.core.exceptions import ResourceNotFoundError
+from azure.servicebus import ServiceBusMessage
+from queue_helpers import RECEIVERS, change, listed, message, settings
+from secured import wait_for
+from servicebus_helpers import without_client_pauses  # noqa: F401
+from signing import collect
+from test_amqp import duramen, sender  # noqa: F401
+from test_forwarding import admin, client, connect, name  # noqa: F401
+from test_grpc import stubs  # noqa: F401
+from test_matrix import PROTOCOLS
+
+# Imported fixtures are the parameters of the tests.
+# ruff: noqa: F811
+pytestmark = [pytest.mark.timeout(180), pytest.mark.usefixtures("stubs")]
+HOUR = timedelta(hours=1)
+
+
+def poll(user):
+    user.receive(1)
+
+
+def produce(user):
+    user.send([message("m")])
+
+
+@contextmanager
+def in_use(cluster, uses):
+    """Repeats a call for each queue. `uses` has the protocol and the call of each."""
+    done, started = threading.Event(), set()
+
+    def repeat(queue, user, use):
+        while not done.wait(0.3):
+            use(user)
+            started.add(queue)
+
+    with ExitStack() as users, ThreadPoolExecutor(len(uses)) as pool:
+        try:
+            tasks = [pool.submit(repeat, queue, users.enter_context(connect(cluster, protocol, queue)), use) for queue, (protocol, use) in uses.items()]
+            wait_for(lambda: started == set(uses) or any(it.result() for it in tasks if it.done()), started)
+            yield
+        finally:
+            done.set()
+        for it in tasks:
+            it.result()
+
+
+def test_auto_delete_counts_the_receivers_of_every_protocol(cluster, sender, name):
+    staying = {f"{name}-stays-{it}": (it, poll) for it in RECEIVERS}
+    leaving = {f"{name}-leaves-{it}": it for it in RECEIVERS}
+    unused = f"{name}-unused"
+    for queue in *staying, unused:
+        sender.queue_declare(queue, auto_delete=True)
+    with in_use(cluster, staying):
+        for queue in staying:
+            sender.basic_cancel(sender.basic_consume(queue, print))
+        for queue, protocol in leaving.items():
+            sender.queue_declare(queue)
+            change(cluster, queue, {"auto.delete": "on"})
+            sender.basic_publish("", queue, "m")
+            with connect(cluster, protocol, queue) as worker:
+                collect(lambda: worker.receive(1), 1)
+        wait_for(lambda: not listed(cluster, f"{name}-leaves"), "a queue outlasts its workers")
+        assert listed(cluster, name) == listed(cluster, name, "topic") == {*staying, unused}
+        assert {it: settings(cluster, it)["usage"] for it in [*staying, unused]} == dict.fromkeys(staying, "consumed") | {unused: "new"}
+
+
+def test_idle_timeout_counts_the_clients_of_every_protocol(cluster, sender, name):
+    uses = {f"{name}-read-{it}": (it, poll) for it in RECEIVERS} | {f"{name}-written-{it}": (it, produce) for it in PROTOCOLS}
+    ignoring, reset = f"{name}-ignoring", f"{name}-reset"
+    for queue in uses:
+        sender.queue_declare(queue)
+    for queue in ignoring, reset:
+        sender.queue_declare(queue, arguments={"x-expires": 3_600_000})
+    assert settings(cluster, ignoring)["idle.sends"] == "ignore"
+    duramen(cluster, f"queue alter {reset} --set label.amqp.x-expires=4000 --reset idle.timeout", node=1)
+    # AMQP drops a message for a queue that does not exist, so this producer gets no error.
+    with in_use(cluster, uses | {ignoring: ("amqp", produce)}):
+        for queue in uses:
+            change(cluster, queue, {"idle.timeout": "4s"})
+        # Without their clients, all others would end before this one.
+        change(cluster, ignoring, {"idle.timeout": "6s"})
+        wait_for(lambda: not listed(cluster, ignoring), "sends keep a queue with x-expires")
+        assert listed(cluster, name) == {*uses, reset}
+    wait_for(lambda: listed(cluster, name) == {reset}, "an idle queue remains")
+    assert listed(cluster, name, "topic") == {reset}
+
+
+def test_service_bus_deletes_idle_queues_and_subscriptions(cluster, admin, client, name):
+    topic = admin.create_topic(f"{name}-topic").name
+    idle, scheduled = (admin.create_queue(f"{name}-{it}", auto_delete_on_idle=HOUR).name for it in ["idle", "scheduled"])
+    admin.create_subscription(topic, "s", auto_delete_on_idle=HOUR)
+    subscription = f"{topic}/subscriptions/s"
+    assert admin.get_queue(idle).auto_delete_on_idle == admin.get_subscription(topic, "s").auto_delete_on_idle == HOUR
+    for queue, sends in (idle, "count"), (subscription, "ignore"):
+        shown = settings(cluster, queue)
+        assert shown["idle.timeout"] != "none" and shown["used.at"] != "none" and shown["idle.sends"] == sends
+    with client.get_queue_sender(scheduled) as scheduler:
+        scheduler.schedule_messages(ServiceBusMessage("later"), datetime.now(UTC) + HOUR)
+    with in_use(cluster, {topic: ("native", produce)}):
+        for queue, timeout in (scheduled, "1s"), (idle, "3s"), (subscription, "3s"):
+            change(cluster, queue, {"idle.timeout": timeout})
+        # The prefixes include the dead-letter queues.
+        wait_for(lambda: not listed(cluster, (idle, subscription)), "an idle entity remains")
+    assert listed(cluster, (idle, topic), "topic") == {topic}
+    assert admin.get_queue(scheduled).auto_delete_on_idle == timedelta(seconds=1)
+    with pytest.raises(ResourceNotFoundError):
+        admin.get_queue(idle)
+
+
+def test_invalid_lifetime_is_rejected(cluster, sender, name):
+    sender.queue_declare(name)
+    for key, value in {"auto.delete": "perhaps", "idle.timeout": "0s", "idle.sends": "all", "usage": "old", "used.at": "noon"}.items():
+        with pytest.raises(subprocess.CalledProcessError) as caught:
+            change(cluster, name, {key: value})
+        assert key in caught.value.stderr
