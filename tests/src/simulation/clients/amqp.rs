@@ -2,9 +2,13 @@
 //!
 //! - every confirmed message reaches the work queue, and passes the delay queue in its order;
 //! - a binding routes from its confirmation until its removal, or that of its queue;
-//! - an exclusive queue gets no message twice, and does not outlast its connection.
+//! - an exclusive queue gets no message twice, and does not outlast its connection;
+//! - the drawn settings for dead letters, delays and the lifetime of a queue hold.
 
 mod channel;
+mod detour;
+mod drawn;
+mod lifetime;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -13,13 +17,15 @@ use std::time::Duration;
 use amq_protocol::protocol::queue::{AMQPMethod as Queue, Bind, Declare, Delete, Unbind};
 use amq_protocol::types::AMQPValue;
 use duramen_env::Env;
+use futures::future::{Either, select};
 use tokio::time::{sleep, timeout};
 
 use self::channel::{Channel, Ended, Outcome};
+use self::drawn::{Drawn, Lifetime};
 use super::{RETRY, env};
 use crate::simulation::load::Load;
 use crate::simulation::plan::Plan;
-use crate::simulation::world::World;
+use crate::simulation::world::{Phase, World};
 
 const EXCHANGE: &str = "amq.topic";
 
@@ -38,6 +44,9 @@ struct Clients<'a> {
     received: [RefCell<BTreeSet<u64>>; 2],
     /// The exclusive queues that may exist.
     exclusive: RefCell<Vec<String>>,
+    drawn: Drawn,
+    /// The queue with the drawn lifetime.
+    temporary: RefCell<String>,
 }
 
 pub(super) async fn run(world: &World) {
@@ -48,9 +57,31 @@ pub(super) async fn run(world: &World) {
         confirmed: RefCell::default(),
         received: Default::default(),
         exclusive: RefCell::default(),
+        drawn: Drawn::new(world.plan.seed),
+        temporary: RefCell::default(),
     };
+    world.note(format_args!("the AMQP clients have {:?}", it.drawn));
     it.repeat(async |channel| declare_queues(channel).await).await;
+    if let Some(detour) = it.drawn.detour {
+        it.repeat(async |channel| detour::declare(channel, detour).await).await;
+    }
+    // A queue that expires is declared just before its use.
+    if let Some(lifetime) = it.drawn.lifetime
+        && !matches!(lifetime, Lifetime::Idle | Lifetime::IdleTimeoutOff)
+    {
+        it.declare_temporary(lifetime).await;
+    }
     world.begin(Load::Amqp).await;
+    futures::join!(
+        Box::pin(check_routing(&it)),
+        Box::pin(it.check_detour()),
+        Box::pin(it.check_lifetime())
+    );
+}
+
+/// Runs the clients that every seed has.
+async fn check_routing(it: &Clients<'_>) {
+    let world = it.world;
     let enough = async {
         world.unfinished.borrow_mut().insert(Load::Amqp);
         while it.confirmed.borrow().len() < CONFIRMED_MIN {
@@ -83,6 +114,10 @@ pub(super) async fn run(world: &World) {
     }
 }
 
+fn text(text: &str) -> AMQPValue {
+    AMQPValue::LongString(text.into())
+}
+
 fn declaration(queue: &str, arguments: &[(&str, AMQPValue)]) -> Declare {
     let mut declare = Declare { queue: queue.into(), ..Declare::default() };
     for (name, value) in arguments {
@@ -101,7 +136,6 @@ fn bind(queue: &str, key: &str) -> Queue {
 }
 
 async fn declare_queues(channel: &mut Channel) -> Outcome {
-    let text = |text: &str| AMQPValue::LongString(text.into());
     let work = [
         ("x-single-active-consumer", AMQPValue::Boolean(true)),
         ("x-max-priority", AMQPValue::LongInt(3)),
@@ -133,6 +167,15 @@ impl Clients<'_> {
             self.world.note(format_args!("a channel at {address} ended: {ended:?}"));
             sleep(RETRY).await;
         }
+    }
+
+    /// Runs a task, and returns whether it has ended soon enough after the load.
+    async fn ends_in_time(&self, task: impl Future + Unpin) -> bool {
+        let deadline = async {
+            self.world.reached(Phase::Draining).await;
+            sleep(DRAIN_WITHIN).await;
+        };
+        matches!(select(task, Box::pin(deadline)).await, Either::Left(_))
     }
 
     fn next_number(&self) -> u64 {

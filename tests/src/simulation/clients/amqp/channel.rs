@@ -5,7 +5,8 @@ use std::time::Duration;
 use amq_protocol::frame::{AMQPContentHeader, AMQPFrame, WriteContext, gen_frame, parse_frame};
 use amq_protocol::protocol::basic::{self, AMQPMethod as Basic};
 use amq_protocol::protocol::connection::{self, AMQPMethod as Handshake};
-use amq_protocol::protocol::{AMQPClass as Method, channel, confirm, queue};
+use amq_protocol::protocol::{AMQPClass as Method, channel, confirm, exchange, queue};
+use amq_protocol::types::{AMQPValue, FieldTable};
 use duramen_env::{Connection, Env};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
@@ -102,6 +103,10 @@ impl Channel {
         self.call(Method::Queue(method)).await
     }
 
+    pub(super) async fn declare_exchange(&mut self, declare: exchange::Declare) -> Outcome {
+        self.call(Method::Exchange(exchange::AMQPMethod::Declare(declare))).await
+    }
+
     /// Sends a number, and waits for its confirm. Returns whether it had a queue.
     pub(super) async fn publish(
         &mut self,
@@ -109,14 +114,35 @@ impl Channel {
         key: &str,
         number: u64,
     ) -> Outcome<bool> {
+        self.publish_with(exchange, key, number, Default::default()).await
+    }
+
+    pub(super) async fn publish_delayed(
+        &mut self,
+        exchange: &str,
+        number: u64,
+        millis: i32,
+    ) -> Outcome<bool> {
+        let mut headers = FieldTable::default();
+        headers.insert("x-delay".into(), AMQPValue::LongInt(millis));
+        let properties = basic::AMQPProperties::default().with_headers(headers);
+        self.publish_with(exchange, "", number, properties).await
+    }
+
+    async fn publish_with(
+        &mut self,
+        exchange: &str,
+        key: &str,
+        number: u64,
+        properties: basic::AMQPProperties,
+    ) -> Outcome<bool> {
         let publish = basic::Publish {
             exchange: exchange.into(),
             routing_key: key.into(),
             mandatory: true,
             immediate: false,
         };
-        let header =
-            AMQPContentHeader { class_id: 60, body_size: 8, properties: Default::default() };
+        let header = AMQPContentHeader { class_id: 60, body_size: 8, properties };
         self.send(&[
             AMQPFrame::Method(1, Method::Basic(Basic::Publish(publish))),
             AMQPFrame::Header(1, header),
@@ -139,6 +165,15 @@ impl Channel {
             ..Default::default()
         })))
         .await
+    }
+
+    /// Rejects the next message. The following call skips its content.
+    pub(super) async fn reject(&mut self, requeue: bool) -> Outcome {
+        let Method::Basic(Basic::Deliver(it)) = self.method().await? else {
+            return Err(Ended::Lost);
+        };
+        let reject = basic::Reject { delivery_tag: it.delivery_tag, requeue };
+        self.send(&[AMQPFrame::Method(1, Method::Basic(Basic::Reject(reject)))]).await
     }
 
     /// Acknowledges the next message. Returns its number, and whether it was delivered before.
