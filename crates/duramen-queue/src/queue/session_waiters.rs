@@ -14,7 +14,7 @@ use super::messages::Messages;
 use super::waiters::ROOM_INTERVAL;
 use crate::call::{DeliveryId, Reply, Take, Taken, Ticket};
 use crate::error::{QueueError, ReadError};
-use crate::format::{Attachment, DeadCause, LedgerChange, Message, State};
+use crate::format::{LedgerChange, Message, State};
 use crate::limits;
 use crate::records::Found;
 use crate::round::{Phase, Round};
@@ -353,12 +353,11 @@ impl Messages {
             {
                 self.set(round, offset, Message { key: Some(key), ..message });
             } else {
-                self.dead_letter(round, offset, message, DeadCause::Rejected);
                 let error = format!(
                     "a session needs a key, which is missing or has more than {} bytes",
                     limits::SESSION_NAME_BYTES_MAX
                 );
-                round.attach(self.id, offset, Attachment::Error(error));
+                self.reject(round, offset, message, error);
             }
         }
         Ok(())
