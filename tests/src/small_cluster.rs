@@ -219,8 +219,7 @@ pub(crate) fn options(node: u64, disk_reserve_bytes: u64) -> StartOptions {
             shards: None,
             assignor: &UniformSticky,
         },
-        rules: Some(duramen_servicebus::rule_language),
-        exchange_format: Some(&duramen_amqp::Format),
+        formats: duramen_server::FORMATS,
         compaction_bytes_per_second: duramen_broker::limits::COMPACTION_BYTES_PER_SECOND,
         tier: None,
     }

@@ -4,6 +4,7 @@
 //! with that name. `docs/use/azure.md` lists the differences from the original service.
 
 mod call;
+mod dialect;
 mod document;
 mod error;
 mod format;
@@ -22,4 +23,5 @@ mod signature;
 mod target;
 mod update;
 
+pub use dialect::Labels;
 pub use server::serve;

@@ -1,10 +1,10 @@
 //! The service's properties, which are stored but have no effect, and its statistics.
 
 use duramen_net::xml::Element;
-use duramen_types::label::AZURE_PROPERTIES;
 use http::StatusCode;
 
 use crate::call::Call;
+use crate::dialect::AZURE_PROPERTIES;
 use crate::document;
 use crate::error::{Code, Failure, Reply};
 use crate::format::{Xml, date, empty};

@@ -20,6 +20,7 @@ use self::partition_counts::LastCounts;
 use crate::access::gate::Gate;
 use crate::access::serving_node::ServingNode;
 use crate::compute::ComputeSlots;
+use crate::dialect::Dialects;
 use crate::limits;
 use crate::log::Log;
 
@@ -28,17 +29,19 @@ use crate::log::Log;
 pub struct Admin {
     gate: Arc<Gate>,
     log: Arc<Log>,
+    dialects: Dialects,
     history: History,
     partition_counts: LastCounts,
     balance_descriptions: ComputeSlots,
 }
 
 impl Admin {
-    pub(crate) fn new(gate: Arc<Gate>, log: Arc<Log>) -> Self {
+    pub(crate) fn new(gate: Arc<Gate>, log: Arc<Log>, dialects: Dialects) -> Self {
         let tasks = gate.env.tasks.clone();
         Self {
             gate,
             log,
+            dialects,
             history: History::default(),
             partition_counts: LastCounts::default(),
             balance_descriptions: ComputeSlots::new(tasks, limits::PLANS_IN_PARALLEL),

@@ -15,7 +15,7 @@ use crate::log::Log;
 use crate::metadata::Metadata;
 use crate::options::{GroupOptions, TierOptions};
 use crate::peers::Peers;
-use crate::queues::{ExchangeFormat, Formats, NewRuleLanguage, Queues};
+use crate::queues::{Formats, Queues};
 use crate::retention::Retention;
 use crate::schemas::Schemas;
 use crate::tier::Tier;
@@ -34,10 +34,8 @@ pub struct StartOptions {
     pub compaction_bytes_per_second: u64,
     /// The store for the old records of tiered topics, if the node has one.
     pub tier: Option<TierOptions>,
-    /// Without this, no queue has rules.
-    pub rules: Option<NewRuleLanguage>,
-    /// Without this, dead letters do not reach their exchange.
-    pub exchange_format: Option<&'static dyn ExchangeFormat>,
+    /// The formats of the listeners.
+    pub formats: Formats,
 }
 
 /// The services of the broker's features.
@@ -79,7 +77,7 @@ impl Features {
             Arc::clone(&topics),
             Arc::clone(&exchanges),
             Arc::clone(memory),
-            Formats { rules: options.rules, exchanges: options.exchange_format },
+            options.formats,
         );
         Self {
             transactions: Transactions::new(gate(), Arc::clone(&log), Arc::clone(&groups)),
@@ -87,7 +85,7 @@ impl Features {
             backup: Backup::new(gate(), Arc::clone(&log), Arc::clone(&users), Arc::clone(&topics)),
             retention: Retention::new(queues.clone(), options.compaction_bytes_per_second),
             tier: Tier::new(gate(), tier, cold),
-            admin: Admin::new(gate(), Arc::clone(&log)),
+            admin: Admin::new(gate(), Arc::clone(&log), options.formats.dialects),
             metadata: Metadata::new(gate()),
             peers: Peers::new(gate()),
             exchanges,

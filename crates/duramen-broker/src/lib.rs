@@ -8,6 +8,7 @@ mod broker;
 mod cold;
 mod compute;
 mod deletion;
+mod dialect;
 mod dispatch;
 mod error;
 mod exchanges;
@@ -55,6 +56,7 @@ pub use backup::restore::RestoreStep;
 pub use backup::{Backup, BackupState, CatalogPage, RemainingTier, SecurityPage, remaining_tier};
 pub use broker::Broker;
 pub use cold::{TierError, VerifiedTier, verify_tier};
+pub use dialect::Dialect;
 pub use duramen_metadata::{ExternalAddresses, SCHEMAS_TOPIC};
 pub use duramen_node::{
     Founder, Identity, IdentityError, MemoryBudget, NodeError, NodeOptions, Phase, SecurityOptions,
@@ -93,7 +95,7 @@ pub use peers::amqp::{AmqpListener, ManagementRequest};
 pub use peers::relay::Relay;
 pub use queues::own_topic::OwnedQueue;
 pub use queues::{
-    Copies, Counted, DeadLetter, DeadLetterReport, Envelope, ExchangeFormat, Explained,
+    Copies, Counted, DeadLetter, DeadLetterReport, Envelope, ExchangeFormat, Explained, Formats,
     HeldSession, JobRequest, MessageId, NewRuleLanguage, OutputTopic, PeekPage, PeekRequest,
     QueueDefinition, QueueEdit, Queues, Readdress, Receipt, ReceiveRequest, Received, Recipient,
     RuleLanguage, Source, StartedJob, Taking, Terms,

@@ -53,6 +53,7 @@ use self::memory::InMemory;
 use self::shared::NodeQueues;
 use crate::access::gate::Gate;
 use crate::compute::ComputeSlots;
+use crate::dialect::Dialects;
 use crate::error::BrokerError;
 use crate::exchanges::Exchanges;
 use crate::limits;
@@ -86,7 +87,7 @@ pub struct Queues {
     absences: Arc<census::Absences>,
     usage_locks: Arc<before_finalize::UsageLocks>,
     couriers: Arc<courier::Couriers>,
-    format: Option<&'static dyn ExchangeFormat>,
+    formats: Formats,
     in_memory: Arc<InMemory>,
     history: Arc<history::History>,
     rules: Option<Arc<dyn RuleLanguage>>,
@@ -94,10 +95,15 @@ pub struct Queues {
     rounds: Arc<ComputeSlots>,
 }
 
-/// What queues need to know about the formats of listeners.
-pub(crate) struct Formats {
-    pub(crate) rules: Option<NewRuleLanguage>,
-    pub(crate) exchanges: Option<&'static dyn ExchangeFormat>,
+/// What a node needs to know about the stored data of listeners, even if it runs none.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Formats {
+    /// Without this, no queue has rules.
+    pub rules: Option<NewRuleLanguage>,
+    /// Without this, dead letters do not reach their exchange.
+    pub exchanges: Option<&'static dyn ExchangeFormat>,
+    /// The labels of further protocols.
+    pub dialects: Dialects,
 }
 
 impl Queues {
@@ -107,18 +113,18 @@ impl Queues {
         topics: Arc<Topics>,
         exchanges: Arc<Exchanges>,
         client_memory: Arc<ClientMemory>,
-        Formats { rules, exchanges: format }: Formats,
+        formats: Formats,
     ) -> Self {
         let rounds = ComputeSlots::new(gate.env.tasks.clone(), limits::ROUNDS_IN_PARALLEL);
         Self {
-            rules: rules.map(|new| new(&gate.env)),
+            rules: formats.rules.map(|new| new(&gate.env)),
             shared: Arc::new(NodeQueues::new(gate.options.memory)),
             gate,
             log,
             topics,
             exchanges,
             client_memory,
-            format,
+            formats,
             clients: Arc::default(),
             absences: Arc::default(),
             usage_locks: Arc::default(),

@@ -119,8 +119,7 @@ impl Context {
                 shards: None,
                 assignor: &duramen_group::UniformSticky,
             },
-            rules: None,
-            exchange_format: None,
+            formats: duramen_broker::Formats::default(),
             compaction_bytes_per_second: 0,
             tier: None,
         };

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use duramen_broker::{Operation, Resource, hashed_id};
 use duramen_metadata::{Queue, Topic};
-use duramen_types::label::IAM_POLICY;
 use googleapis_tonic_google_iam_v1::google::iam::v1;
 use tonic::Code;
 
 use crate::call::Call;
 use crate::error::CallError;
+use crate::labels::IAM_POLICY;
 use crate::names::{SUBSCRIPTIONS, TOPICS};
 use crate::{labels, projects};
 

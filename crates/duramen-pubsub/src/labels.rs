@@ -29,6 +29,15 @@ pub(crate) const EXACTLY_ONCE: &str = "label.pubsub.exactly.once";
 /// Set if a seek to a time replays acknowledged messages.
 pub(crate) const RETAIN_ACKED: &str = "label.pubsub.retain.acked";
 
+/// Of a queue: `PROJECT/SUBSCRIPTION`, for the attributes that Pub/Sub adds to dead letters.
+pub(crate) const DEAD_SUBSCRIPTION: &str = "label.pubsub.dead.source";
+
+/// Of a topic or a queue: its IAM policy, which is not enforced.
+pub(crate) const IAM_POLICY: &str = "label.pubsub.iam";
+
+/// Of a queue: the time in its `expiration_policy`, which is not enforced.
+pub(crate) const EXPIRATION: &str = "label.pubsub.expiration";
+
 /// New values of settings. `None` resets a setting.
 pub(crate) type Changes = BTreeMap<&'static str, Option<String>>;
 

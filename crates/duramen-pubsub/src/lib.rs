@@ -8,6 +8,7 @@
 mod acknowledge;
 mod call;
 mod decode;
+mod dialect;
 mod error;
 mod filter;
 mod format;
@@ -39,5 +40,6 @@ mod v1;
 mod validation;
 mod window;
 
+pub use dialect::Labels;
 pub use push_hosts::PushHosts;
 pub use serve::serve;

@@ -6,11 +6,12 @@ use duramen_metadata::{Queue, Settings, Topic};
 use duramen_queue::Policy;
 use duramen_queue::keys::{self, ByKey, DeadLetters, Retry, Skip, Span};
 use duramen_types::FeatureLevel;
-use duramen_types::label::{self, DEAD_SUBSCRIPTION, EXPIRATION};
+use duramen_types::label;
 
 use crate::error::{CallError, is_set, reject_used};
 use crate::labels::{
-    self, Changes, DEAD_TOPIC_PATH, DETACHED, EXACTLY_ONCE, LABELS, RETAIN_ACKED, RETENTION,
+    self, Changes, DEAD_SUBSCRIPTION, DEAD_TOPIC_PATH, DETACHED, EXACTLY_ONCE, EXPIRATION, LABELS,
+    RETAIN_ACKED, RETENTION,
 };
 use crate::names::{self, Project, TOPICS};
 use crate::{filter, limits, projects, push_config, time, v1};

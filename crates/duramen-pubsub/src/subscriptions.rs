@@ -5,13 +5,15 @@ use std::sync::Arc;
 use duramen_broker::{EXCHANGE_PREFIX, Operation, QueueEdit, Resource};
 use duramen_metadata::{Queue, Settings, Topic};
 use duramen_queue::keys;
-use duramen_types::label::{DEAD_SUBSCRIPTION, PUSH_ENDPOINT};
+use duramen_types::label::PUSH_ENDPOINT;
 use prost::Message;
 use tonic::Code;
 
 use crate::call::Call;
 use crate::error::{CallError, reject_used};
-use crate::labels::{self, CREATED, Changes, DEAD_TOPIC_PATH, DETACHED, EXACTLY_ONCE, RETENTION};
+use crate::labels::{
+    self, CREATED, Changes, DEAD_SUBSCRIPTION, DEAD_TOPIC_PATH, DETACHED, EXACTLY_ONCE, RETENTION,
+};
 use crate::names::{self, Project, SUBSCRIPTIONS, TOPICS};
 use crate::page::Page;
 use crate::{projects, settings, time, topics, v1};

@@ -103,17 +103,3 @@ pub(crate) fn millis(record: &PlainRecord, name: &str) -> Option<i64> {
 pub(crate) fn postponement(record: &PlainRecord) -> Option<i64> {
     millis(record, POSTPONE).filter(|millis| *millis > 0)
 }
-
-/// Adds the attributes that Pub/Sub gives a dead letter. Filters can test them, so they are stored.
-pub(crate) fn add_pubsub_source(copy: &mut PlainRecord, subscription: &str, attempts: u16) {
-    let (project, name) = subscription.split_once('/').unwrap_or_default();
-    let published = crate::report::time_text(copy.timestamp).replace('Z', "+00:00");
-    for (part, value) in [
-        ("DeliveryCount", attempts.to_string()),
-        ("Subscription", name.to_owned()),
-        ("SubscriptionProject", project.to_owned()),
-        ("TopicPublishTime", published),
-    ] {
-        copy.set_header(&format!("CloudPubSubDeadLetterSource{part}"), value);
-    }
-}

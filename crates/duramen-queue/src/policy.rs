@@ -7,7 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use duramen_env::planted::{Planted, is_planted};
 use duramen_record::PlainRecord;
-use duramen_types::label::{DEAD_SUBSCRIPTION, WAS_POLLED, is_set};
+use duramen_types::label::{WAS_POLLED, is_set};
 use duramen_types::{Offset, Timestamp};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
@@ -132,8 +132,6 @@ pub struct Policy {
     pub(crate) drops_dead_letters: bool,
     /// The topic that receives copies of dead letters.
     pub dead_letter_topic: Option<String>,
-    /// The value of [`DEAD_SUBSCRIPTION`].
-    pub(crate) subscription: Option<String>,
     pub(crate) dead_retention_ms: Option<i64>,
     order: Option<Field>,
     parks: bool,
@@ -205,7 +203,6 @@ impl Policy {
             duplicate_window_ms: get.value(keys::DEDUP_WINDOW, window)?,
             window_start: WindowStart::of(queue, settings),
             restored_until: None,
-            subscription: settings.get(DEAD_SUBSCRIPTION).cloned(),
             in_flight_max: get.value(keys::MAX_IN_FLIGHT, |text| number(text, 1..=100_000))?,
             priority_max: get.value(keys::MAX_PRIORITY, |text| text.parse().ok())?,
             length_max: Length {

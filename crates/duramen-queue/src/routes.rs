@@ -25,6 +25,9 @@ pub trait Routes {
         None
     }
 
+    /// Lets listeners add their headers to the copy of a dead letter, given its number of failures.
+    fn annotate(&self, _queue: &str, _copy: &mut PlainRecord, _failures: u16) {}
+
     /// Opens the topic to which a queue forwards.
     ///
     /// # Errors

@@ -5,6 +5,7 @@
 
 mod attributes;
 mod call;
+mod dialect;
 mod error;
 mod format;
 #[cfg(feature = "fuzz")]
@@ -20,4 +21,5 @@ mod send;
 mod server;
 mod signature;
 
+pub use dialect::Labels;
 pub use server::serve;

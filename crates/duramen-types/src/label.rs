@@ -15,20 +15,11 @@ pub const OVERHEAD_BYTES: usize = 64;
 /// Of a queue: the URL to which the Pub/Sub listener pushes its messages.
 pub const PUSH_ENDPOINT: &str = "label.pubsub.push.endpoint";
 
-/// Of a queue: `PROJECT/SUBSCRIPTION`, for the attributes that Pub/Sub adds to dead letters.
-pub const DEAD_SUBSCRIPTION: &str = "label.pubsub.dead.source";
-
 /// Of an AMQP queue: its backlog may have times to live that only listeners have applied.
 pub const WAS_POLLED: &str = "label.amqp.was-polled";
 
 /// Of a topic: Pub/Sub has deleted it. A node removes it when its queues are empty.
 pub const RETIRED: &str = "label.pubsub.deleted";
-
-/// Of a topic or a queue: its IAM policy, which is not enforced.
-pub const IAM_POLICY: &str = "label.pubsub.iam";
-
-/// Of a queue: the time in its `expiration_policy`, which is not enforced.
-pub const EXPIRATION: &str = "label.pubsub.expiration";
 
 /// Of an upgraded cluster: up to this timestamp, Pub/Sub shows a record's position as its id.
 pub const POSITION_IDS_UNTIL: &str = "label.pubsub.position.ids.until";
@@ -38,9 +29,6 @@ pub const POSITION_IDS_PENDING: i64 = i64::MAX;
 
 /// Of a topic or a queue: the full name with which Pub/Sub has created it.
 pub const PUBSUB_NAME: &str = "label.pubsub.name";
-
-/// Of the cluster: the service properties of Azure Storage Queue, which have no effect.
-pub const AZURE_PROPERTIES: &str = "label.azure.properties";
 
 /// Whether the key of a setting names a label.
 #[must_use]

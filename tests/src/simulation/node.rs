@@ -226,8 +226,7 @@ impl Node {
                 shards: Some(2),
                 assignor: &UniformSticky,
             },
-            rules: Some(duramen_servicebus::rule_language),
-            exchange_format: Some(&duramen_amqp::Format),
+            formats: duramen_server::FORMATS,
             compaction_bytes_per_second: duramen_broker::limits::COMPACTION_BYTES_PER_SECOND,
             tier: plan.tier_interval.map(|interval| TierOptions {
                 interval,

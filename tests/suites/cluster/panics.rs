@@ -80,8 +80,7 @@ pub(super) async fn open(env: &Env, dir: &Path) -> Outcome<(Arc<Broker>, Arc<dyn
             shards: Some(1),
             assignor: &duramen_group::UniformSticky,
         },
-        rules: None,
-        exchange_format: None,
+        formats: duramen_broker::Formats::default(),
         compaction_bytes_per_second: 0,
         tier: None,
     };

@@ -169,8 +169,7 @@ async fn serve(
             shards: Some(1),
             assignor: &duramen_group::UniformSticky,
         },
-        rules: None,
-        exchange_format: None,
+        formats: duramen_broker::Formats::default(),
         compaction_bytes_per_second: 0,
         tier: None,
     };

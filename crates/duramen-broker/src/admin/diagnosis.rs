@@ -117,7 +117,7 @@ impl Admin {
                 .collect(),
             has_hidden_topics: !hidden.is_empty(),
             unenforced_settings: if probe {
-                super::unenforced::report(local, &state, session)
+                super::unenforced::report(local, &state, session, self.dialects)
             } else {
                 Vec::new()
             },

@@ -2,51 +2,45 @@
 //! queues exceed.
 
 use duramen_metadata::{Settings, State, Topic};
-use duramen_types::{TopicPartition, label};
+use duramen_types::TopicPartition;
 
 use crate::access::authorize::{Caller, Operation, Resource};
 use crate::access::serving_node::ServingNode;
+use crate::dialect::Dialects;
 use crate::limits;
 use crate::queues::carry::holds_switch_off;
 use crate::tier::holding_message;
 
-/// The labels, and what their users call them.
-const LABELS: [(&str, &str); 5] = [
-    ("label.sqs.Policy", "Policy"),
-    ("label.sqs.KmsMasterKeyId", "KmsMasterKeyId"),
-    ("label.sqs.SqsManagedSseEnabled", "SqsManagedSseEnabled"),
-    (label::IAM_POLICY, "IAM policy"),
-    (label::EXPIRATION, "expiration_policy"),
-];
-
 /// Returns a line for each of the first topics and queues that have such settings.
-pub(super) fn report(local: &ServingNode, state: &State, caller: &Caller) -> Vec<String> {
+pub(super) fn report(
+    local: &ServingNode,
+    state: &State,
+    caller: &Caller,
+    dialects: Dialects,
+) -> Vec<String> {
     let queues = state.queues().iter().filter_map(|it| {
-        line("queue", &it.name, &it.settings)
+        line(dialects, "queue", &it.name, &it.settings)
             .filter(|_| local.guard.allows(caller, Operation::Describe, Resource::Queue(&it.name)))
     });
     let may_describe = |topic: &Topic| {
         local.guard.allows(caller, Operation::DescribeConfigs, Resource::Topic(&topic.name))
     };
-    let topics = state
-        .topics()
-        .filter_map(|it| line("topic", &it.name, &it.settings).filter(|_| may_describe(it)));
+    let topics = state.topics().filter_map(|it| {
+        line(dialects, "topic", &it.name, &it.settings).filter(|_| may_describe(it))
+    });
     let read = state.topics().filter(|it| state.queues().of_topic(it.id).next().is_some());
     let retentions = read.filter_map(|it| retention_line(local, it).filter(|_| may_describe(it)));
-    let is_active = |text: &&str| text.contains(">true<") || text.contains("<CorsRule>");
-    let azure = state
-        .label(label::AZURE_PROPERTIES)
-        .filter(is_active)
-        .map(|_| "Azure's service properties".to_owned());
-    let lines = retentions.chain(azure).chain(queues).chain(topics);
+    let of_cluster =
+        dialects.iter().filter_map(|it| it.unenforced_in_cluster(state)).map(str::to_owned);
+    let lines = retentions.chain(of_cluster).chain(queues).chain(topics);
     lines.take(limits::REPORTED_SETTINGS).collect()
 }
 
-fn line(kind: &str, name: &str, settings: &Settings) -> Option<String> {
+fn line(dialects: Dialects, kind: &str, name: &str, settings: &Settings) -> Option<String> {
     let is_set =
         |key: &str| settings.get(key).is_some_and(|value| !matches!(value.as_str(), "" | "false"));
-    let found: Vec<_> =
-        LABELS.iter().filter(|(key, _)| is_set(key)).map(|(_, name)| *name).collect();
+    let labels = dialects.iter().flat_map(|it| it.unenforced_labels());
+    let found: Vec<_> = labels.filter(|(key, _)| is_set(key)).map(|(_, name)| *name).collect();
     (!found.is_empty()).then(|| format!("{kind} {name}: {}", found.join(", ")))
 }
 

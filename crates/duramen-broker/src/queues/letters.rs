@@ -95,7 +95,8 @@ impl<'a> Addresser<'a> {
         let queues = self.queues;
         let local = queues.gate.local()?;
         let refused = |rule: &str| BrokerError::invalid("dead letter", rule);
-        let format = queues.format.ok_or_else(|| refused("this node knows no exchanges"))?;
+        let format =
+            queues.formats.exchanges.ok_or_else(|| refused("this node knows no exchanges"))?;
         let to =
             DeadExchange::of(&self.queue.settings).ok_or_else(|| refused("has no exchange"))?;
         if letter.cause == DeadCause::TooLarge {

@@ -137,6 +137,13 @@ impl Routes for View {
         }
     }
 
+    fn annotate(&self, queue: &str, copy: &mut PlainRecord, failures: u16) {
+        let Some(queue) = self.queue(queue) else { return };
+        for dialect in self.queues.formats.dialects {
+            dialect.annotate(&queue.settings, copy, failures);
+        }
+    }
+
     fn charge_rules(&self, queue: &str, requests: usize) -> Duration {
         let Some(owner) = self.caller_of(Sponsor::Rules(queue)) else { return Duration::ZERO };
         let debt = self.local.guard.charge(&owner, QuotaKind::Requests, requests as u64);

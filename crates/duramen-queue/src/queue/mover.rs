@@ -96,9 +96,11 @@ impl Mover {
                 copy.record.set_header(headers::DEAD_SOURCE, source);
                 copy.record.set_header(headers::DEAD_CAUSE, cause.name());
                 copy.record.set_header(headers::DEAD_ERROR, messages.error_text(round, offset)?);
-                if let Some(subscription) = &messages.policy.subscription {
-                    headers::add_pubsub_source(&mut copy.record, subscription, message.failures);
-                }
+                round.partition.annotate(
+                    &messages.policy.queue,
+                    &mut copy.record,
+                    message.failures,
+                );
                 round.partition.charge_copy(sponsor, copy.record.memory_bytes());
                 round.output_to_topic(topic, copy.record);
                 if messages.policy.moves_dead_letters {

@@ -324,8 +324,7 @@ async fn open(
             shards: None,
             assignor: config.group_assignor,
         },
-        rules: Some(duramen_servicebus::rule_language),
-        exchange_format: Some(&duramen_amqp::Format),
+        formats: crate::FORMATS,
         compaction_bytes_per_second: config.compaction_bytes_per_second,
         tier: config.tier.as_ref().map(|tier| tier.open(env)).transpose()?,
     };
