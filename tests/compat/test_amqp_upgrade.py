@@ -139,4 +139,4 @@ def test_clients_continue_across_finalize(tmp_path):
         receiver.basic_cancel(consumer.tag)
         with refused(404):
             sender.exchange_declare("news", passive=True)
-        check_converted_queues(nodes, fresh(sender))
+        check_converted_queues(nodes, channels(nodes)[0])
