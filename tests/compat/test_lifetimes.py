@@ -118,7 +118,7 @@ def test_service_bus_deletes_idle_queues_and_subscriptions(cluster, admin, clien
 
 def test_invalid_lifetime_is_rejected(cluster, sender, name):
     sender.queue_declare(name)
-    for key, value in {"auto.delete": "perhaps", "idle.timeout": "0s", "idle.sends": "all", "usage": "old", "used.at": "noon"}.items():
+    for key, value in [("auto.delete", "perhaps"), ("idle.timeout", "0s"), ("idle.timeout", "60"), ("idle.sends", "all"), ("usage", "old"), ("used.at", "noon")]:
         with pytest.raises(subprocess.CalledProcessError) as caught:
             change(cluster, name, {key: value})
         assert key in caught.value.stderr

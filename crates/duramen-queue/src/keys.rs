@@ -112,7 +112,8 @@ pub const DEAD_ROUTING_KEY: Key<&str> = key("dead.routing.key", "none", "none or
 /// With `on`, the queue is deleted when its last worker has left.
 pub const AUTO_DELETE: Key<&str> = key("auto.delete", "off", "off or on");
 /// The time without a use after which the queue is deleted.
-pub const IDLE_TIMEOUT: Key<Span> = key("idle.timeout", "none", "none or a duration above zero");
+pub const IDLE_TIMEOUT: Key<Span> =
+    key("idle.timeout", "none", "none or a duration with its unit, such as 10min");
 /// Whether new and scheduled messages are such a use.
 pub const IDLE_SENDS: Key<&str> = key("idle.sends", "count", "count or ignore");
 /// How far a queue with [`AUTO_DELETE`] has come. The cluster writes it.

@@ -342,8 +342,10 @@ impl<'a> Values<'a> {
     /// The policy lacks these values, because a new policy restarts the leases.
     fn check_lifetime(&self) -> Result<(), QueueError> {
         self.check(keys::AUTO_DELETE, |text| matches!(text, "on" | "off"))?;
+        // A forgotten unit must not delete a queue at once.
         self.check(keys::IDLE_TIMEOUT, |text| {
-            text == "none" || millis(text, 1..=CENTURY_MS).is_some()
+            text == "none"
+                || (text.parse::<u64>().is_err() && millis(text, 1..=CENTURY_MS).is_some())
         })?;
         self.check(keys::IDLE_SENDS, |text| matches!(text, "count" | "ignore"))?;
         self.check(keys::USAGE, |text| matches!(text, "new" | "consumed" | "lingering"))?;
