@@ -3,6 +3,7 @@
 import json
 import os
 import signal
+import subprocess
 import time
 
 import pytest
@@ -96,6 +97,33 @@ def test_delayed_message_reaches_a_subscriber_that_has_restarted(cluster, sender
     method, properties, _ = consumer[0]
     assert (method.exchange, method.routing_key, properties.headers) == (name, "k", {"x-delay": -4000})
     assert drain(sender, dead) == []
+
+
+def error_of(cluster, line):
+    with pytest.raises(subprocess.CalledProcessError) as caught:
+        duramen(cluster, line, node=1)
+    return caught.value.stderr
+
+
+def test_mistyped_exchange_changes_nothing(cluster, name, dead):
+    for line in f"queue alter {dead}", f"queue create {name}":
+        assert 'no exchange "faild"' in error_of(cluster, f"{line} --set dead.exchange=faild")
+    assert not listed(cluster, name, "topic")
+
+
+def test_destination_that_is_too_small_holds_a_delayed_message(node):
+    post = node.tenant("post")
+    post.queue_declare("post.small")
+    declare_delaying(post, "post.later")
+    post.queue_bind("post.small", "post.later", "k")
+    node.run("topic alter post.small --config max.message.bytes=10000")
+    before = {it["name"] for it in node.json("queue list")}
+    post.basic_publish("post.later", "k", "x" * 20_000, delay(1))
+    (waiting,) = {it["name"] for it in node.json("queue list")} - before
+    wait_for(lambda: any("could not dead-letter" in it and "post.small" in it for it in node.read("1.log").splitlines()), patience=20)
+    assert "delayed messages" in node.run(f"dlq redrive {waiting}", code=1)
+    node.run("topic alter post.small --config max.message.bytes=100000")
+    assert arrived(post, "post.small") == ["x" * 20_000]
 
 
 def test_consumer_needs_no_permission_for_the_destination(node):

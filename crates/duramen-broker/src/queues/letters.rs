@@ -152,16 +152,14 @@ impl<'a> Addresser<'a> {
 
 fn check_fit(target: &Target, record: &PlainRecord) -> Result<(), BrokerError> {
     let Some(topic) = &target.topic else { return Ok(()) };
-    let config = topic.config();
-    let bytes_max = config.max_message_bytes as usize;
-    if record.memory_bytes() > bytes_max {
-        return Err(BrokerError::TooLarge { bytes: record.memory_bytes(), bytes_max });
+    let refused = |rule: &str| {
+        Err(BrokerError::invalid("dead letter", format!("{rule} topic {:?}", topic.name)))
+    };
+    if record.memory_bytes() > topic.config().max_message_bytes as usize {
+        return refused("exceeds max.message.bytes of the");
     }
     if record.key.is_none() && topic.compaction().is_some() {
-        return Err(BrokerError::invalid(
-            "dead letter",
-            "has no key, but its destination is compacted",
-        ));
+        return refused("has no key for the compacted");
     }
     Ok(())
 }
