@@ -116,6 +116,25 @@ def test_service_bus_deletes_idle_queues_and_subscriptions(cluster, admin, clien
         admin.get_queue(idle)
 
 
+def test_reader_of_dead_letters_is_no_worker_of_their_source(cluster, admin, client, name):
+    source, control = (admin.create_queue(f"{name}-{it}").name for it in ["source", "control"])
+    for queue, options in (source, {"sub_queue": "deadletter"}), (control, {}):
+        change(cluster, queue, {"auto.delete": "on"})
+        with client.get_queue_receiver(queue, **options) as reader:
+            assert reader.receive_messages(max_wait_time=1) == []
+    wait_for(lambda: settings(cluster, control)["usage"] == "consumed")
+    assert settings(cluster, source)["usage"] == "new"
+
+
+def test_time_that_was_only_stored_applies_after_it_has_changed(cluster, admin, name):
+    admin.create_queue(name)
+    duramen(cluster, f'queue alter {name} --set label.servicebus.properties={{"AutoDeleteOnIdle":"PT1H"}}', node=1)
+    admin.update_queue(admin.get_queue(name), max_delivery_count=3)
+    assert (admin.get_queue(name).auto_delete_on_idle, settings(cluster, name)["idle.timeout"]) == (HOUR, "none")
+    admin.update_queue(admin.get_queue(name), auto_delete_on_idle=2 * HOUR)
+    assert settings(cluster, name)["idle.timeout"] == "7200s"
+
+
 def test_invalid_lifetime_is_rejected(cluster, sender, name):
     sender.queue_declare(name)
     for key, value in [("auto.delete", "perhaps"), ("idle.timeout", "0s"), ("idle.timeout", "60"), ("idle.sends", "all"), ("usage", "old"), ("used.at", "noon")]:
