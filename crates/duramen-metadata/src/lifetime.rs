@@ -69,7 +69,10 @@ impl Queue {
     /// Returns what ends the queue, at any feature level.
     #[must_use]
     pub fn lifetime(&self) -> Lifetime {
-        let labelled = amqp::lifetime_of_labels(&self.settings);
+        let is_converted =
+            self.settings.contains_key(AUTO_DELETE) || self.settings.contains_key(IDLE_TIMEOUT);
+        let labelled =
+            if is_converted { Settings::new() } else { amqp::lifetime_of_labels(&self.settings) };
         let text = |key| self.settings.get(key).or(labelled.get(key)).map_or("", |it| it.trim());
         let usage = Usage::parse(text(USAGE)).unwrap_or(Usage::New);
         Lifetime {
