@@ -95,7 +95,7 @@ def test_queue_outlasts_its_consumer_if_auto_delete_is_false(cluster, channel, n
     for consumer in first, Consumer(channel, name), Consumer(channel, f"{name}.control"):
         channel.basic_cancel(consumer.tag)
     channel.basic_publish("", name, "kept")
-    # The sweeper removes the control.
+    # The reaper removes the control.
     wait_for(lambda: f"{name}.control" not in duramen(cluster, "queue list"))
     assert exists(channel, name)
     assert drain(channel, name) == ["kept"]

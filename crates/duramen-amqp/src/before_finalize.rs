@@ -103,12 +103,6 @@ impl Node {
         }
     }
 
-    /// Starts to dead-letter the expired messages of a queue that a client uses.
-    pub(crate) fn expire_messages(self: &Arc<Self>, client: &Session, queue: &Declared) {
-        self.broker.queues().lend_permissions(client, &queue.0);
-        self.start_expirer(Some(client), queue);
-    }
-
     /// Starts to dead-letter the expired messages of a queue, unless this node does so already.
     pub(crate) fn start_expirer(self: &Arc<Self>, client: Option<&Session>, queue: &Declared) {
         if self.expiring_session(client, queue).is_none() {

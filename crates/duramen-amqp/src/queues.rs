@@ -1,5 +1,6 @@
 //! Declares, purges and deletes queues.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use amq_protocol::protocol::queue::{Declare, DeclareOk, Delete};
@@ -278,6 +279,13 @@ impl Client {
 }
 
 impl Node {
+    /// Lends a client's permissions to a dead-letter exchange without an owner, and starts the expirer of a
+    /// polled queue.
+    pub(crate) fn expire_messages(self: &Arc<Self>, client: &Session, queue: &Declared) {
+        self.broker.queues().lend_permissions(client, &queue.0);
+        self.start_expirer(Some(client), queue);
+    }
+
     pub(crate) async fn count_messages(
         &self,
         session: &Session,

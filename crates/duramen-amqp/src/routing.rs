@@ -12,6 +12,9 @@ use crate::labels::Declared;
 use crate::message::Message;
 use crate::node::Node;
 
+const NEEDED: &str =
+    "the permissions of this client, and of the user who has set its dead-letter exchange";
+
 impl Routable for Message {
     fn keys(&self) -> Vec<&str> {
         self.routing_keys().unwrap_or_default()
@@ -67,12 +70,11 @@ impl Node {
         letters: Vec<DeadLetter>,
     ) -> Result<(), Failure> {
         match self.broker.queues().publish_dead_letters(session, &queue.0, letters).await {
-Err(error @ BrokerError::Denied { .. }) => Err(Code::AccessRefused.because(format!(
-                "the dead letters of queue '{}' need the permissions of this client, and of the user who \
-                 has set its dead-letter exchange: {error}",
+            Err(error @ BrokerError::Denied { .. }) => Err(Code::AccessRefused.because(format!(
+                "the dead letters of queue '{}' need {NEEDED}: {error}",
                 queue.name()
-))),
-stored => Ok(stored?),
-}
+            ))),
+            stored => Ok(stored?),
+        }
     }
 }

@@ -145,7 +145,7 @@ impl ListedTransaction {
 pub(crate) struct Activity {
     pub(crate) consumers: Consumers,
     /// Whether a worker has asked for messages without being such a consumer.
-    pub(crate) was_polled: bool,
+    pub(crate) had_poller: bool,
     /// The time since the last call of a reader. It is known only for temporary queues.
     pub(crate) called_ago: Option<std::time::Duration>,
 }

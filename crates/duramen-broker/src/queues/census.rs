@@ -36,7 +36,7 @@ impl Census {
 
     fn add(&mut self, more: Activity) {
         self.known.consumers += more.consumers;
-        self.known.was_polled |= more.was_polled;
+        self.known.had_poller |= more.had_poller;
         self.known.called_ago = self.known.called_ago.into_iter().chain(more.called_ago).min();
     }
 }

@@ -76,7 +76,7 @@ impl Clients {
         } else {
             it.called_at.map(|time| time.elapsed())
         };
-        Activity { consumers: it.consumers, was_polled: it.polled_at.is_some(), called_ago }
+        Activity { consumers: it.consumers, had_poller: it.polled_at.is_some(), called_ago }
     }
 
     /// Forgets the past calls of all other queues.

@@ -294,7 +294,7 @@ impl OpenQueue<'_> {
         let census = self.queues.census_of(self.local, &self.queue).await;
         // A worker that polls does not say when it leaves, so the reaper decides.
         if !census.has_no_consumer()
-            || census.known.was_polled
+            || census.known.had_poller
             || !self.queues.await_dead_letters(&self.queue).await
         {
             return Ok(());

@@ -149,7 +149,7 @@ impl Reaper<'_> {
             return None;
         }
         let called_ago = census.known.called_ago.unwrap_or(Duration::MAX);
-        let has_poller = census.known.was_polled && called_ago < limits::WORKER_GONE_AFTER;
+        let has_poller = census.known.had_poller && called_ago < limits::WORKER_GONE_AFTER;
         let has_ended = match queue.lifetime().auto_delete {
             Some(Usage::Consumed) => quiet >= limits::WORKER_GONE_AFTER,
             Some(Usage::Lingering) => quiet >= limits::LINGER_TIME,

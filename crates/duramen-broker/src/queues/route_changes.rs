@@ -64,6 +64,7 @@ impl Queues {
         let is_restoring =
             |id: &_| local.metadata().state().topic_by_id(*id).is_some_and(|it| it.is_restoring());
         if queue.topics.keys().all(is_restoring) {
+            // A queue is tried before its topic exists, and a restore makes no dry run.
             if edit.dry_run {
                 self.check_exchange_exists(queue, edit)?;
             }

@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn seeds_draw_values_for_every_setting() {
+    fn seeds_draw_values_for_every_delivery_setting() {
         let drawn = drawn();
         for Setting { name, default, .. } in DELIVERY_SETTINGS {
             assert!(drawn.iter().any(|it| it.first(name) != default), "{name} has no values");
