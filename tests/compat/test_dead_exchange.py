@@ -135,6 +135,15 @@ def test_consumer_needs_no_permission_for_the_destination(node):
     assert (ready(clerk, "clerk.jobs"), arrived(admin, "archive")) == (0, ["failed"])
 
 
+def test_publisher_needs_the_permission_for_what_a_full_queue_refuses(node):
+    admin, stall = node.channel("admin"), node.tenant("stall")
+    admin.queue_declare("spill")
+    admin.queue_declare("stall.jobs", arguments=dead_letters_to("spill", **{"x-max-length": 0, "x-overflow": "reject-publish-dlx"}))
+    with refused(403, "dead-letter exchange"):
+        stall.basic_publish("", "stall.jobs", "excess")
+    assert drain(admin, "spill") == []
+
+
 def test_refused_messages_wait_for_the_permission_and_let_later_ones_pass(node):
     """A dead letter and a delayed message share the wait for the next attempt."""
     admin, shop = node.channel("admin"), node.tenant("shop")
