@@ -137,7 +137,8 @@ def test_time_that_was_only_stored_applies_after_it_has_changed(cluster, admin, 
 
 def test_invalid_lifetime_is_rejected(cluster, sender, name):
     sender.queue_declare(name)
-    for key, value in [("auto.delete", "perhaps"), ("idle.timeout", "0s"), ("idle.timeout", "60"), ("idle.sends", "all"), ("usage", "old"), ("used.at", "noon")]:
+    invalid = [("auto.delete", "perhaps"), ("idle.timeout", "0s"), ("idle.timeout", "60"), ("idle.sends", "all"), ("usage", "old"), ("used.at", "noon")]
+    for key, value in invalid:
         with pytest.raises(subprocess.CalledProcessError) as caught:
             change(cluster, name, {key: value})
         assert key in caught.value.stderr
