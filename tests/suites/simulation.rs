@@ -158,7 +158,7 @@ fn cluster_works_beside_a_hung_disk_and_after_its_restore() {
 fn exclusive_queue_beside_a_hung_disk_blocks_no_publisher_and_is_deleted() {
     let output = Command::new(env!("CARGO_BIN_EXE_duramen-sim"))
         .args(["run", "39321", "--trace"])
-        .env("RUST_LOG", "duramen_amqp=info")
+        .env("RUST_LOG", "duramen_broker::queues::reaper=info")
         .output()
         .unwrap();
     let log = String::from_utf8_lossy(&output.stderr);
