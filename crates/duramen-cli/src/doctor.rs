@@ -180,6 +180,7 @@ fn report(report: v1::DescribeNodeResponse) -> NodeReport {
         topics: topics
             .map(|it| (it.name, it.partitions.into_iter().map(partition).collect()))
             .collect(),
+        has_slow_links: report.has_slow_links,
         has_hidden_topics: report.has_hidden_topics,
         unenforced_settings: report.unenforced_settings,
         dead_letter_settings: report.dead_letter_settings.into_iter().map(setting).collect(),

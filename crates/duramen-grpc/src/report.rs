@@ -31,6 +31,7 @@ pub(crate) fn node(
         certificate_expires_in_ms: report.certificate_expires_in_ms,
         unreachable_nodes: ids(report.unreachable_nodes),
         topics: topics.collect(),
+        has_slow_links: report.has_slow_links,
         has_hidden_topics: report.has_hidden_topics,
         unenforced_settings: report.unenforced_settings,
         dead_letter_settings: report.dead_letter_settings.into_iter().map(setting).collect(),

@@ -245,6 +245,12 @@ impl RaftHost {
         self.links.is_up(node)
     }
 
+    /// Whether a majority of the nodes is connected, but answers too late for the leases of leaders.
+    #[must_use]
+    pub fn has_slow_links(&self) -> bool {
+        self.links.majority_round_trip().is_some_and(|time| time >= limits::ROUND_TRIP_SLOW)
+    }
+
     /// Whether a node has been unreachable for `time`. The count starts when this node starts.
     #[must_use]
     pub fn is_node_down_for(&self, node: NodeId, time: Duration) -> bool {

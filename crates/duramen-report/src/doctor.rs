@@ -56,6 +56,8 @@ pub struct NodeReport {
     pub topics: Vec<(String, Vec<PartitionReport>)>,
     pub has_hidden_topics: bool,
     #[serde(default)]
+    pub has_slow_links: bool,
+    #[serde(default)]
     pub dead_letter_settings: Vec<DeadLetterReport>,
     #[serde(default)]
     pub unenforced_settings: Vec<String>,
@@ -116,15 +118,16 @@ impl From<GroupJson> for GroupHealth {
     }
 }
 
-/// Whether the problems may be momentary. Under load a healthy follower may lag for a moment, and a
-/// leader may just be changing.
+/// Whether the problems may be momentary. Under load a healthy follower may lag for a moment, a
+/// leader may just be changing, and a pause of a node looks like slow links.
 pub fn needs_second_look(nodes: &[SurveyedNode]) -> bool {
     let mut findings = Findings::default();
     partitions::check(nodes, &[], &mut findings);
+    nodes::check_links(nodes, &[], &mut findings);
     findings.needs_attention() && nodes.iter().all(|node| node.error.is_none())
 }
 
-/// Derives the findings from the answers. A replica that was in sync `earlier` counts as in sync.
+/// Derives the findings from the answers. Replicas and links that were good `earlier` count as good.
 pub fn diagnose(
     nodes: &[SurveyedNode],
     earlier: &[SurveyedNode],
@@ -132,6 +135,7 @@ pub fn diagnose(
 ) -> Findings {
     let mut findings = Findings::default();
     nodes::check(nodes, &mut findings);
+    nodes::check_links(nodes, earlier, &mut findings);
     partitions::check(nodes, earlier, &mut findings);
     check_settings(nodes, &mut findings);
     check_unenforced(nodes, &mut findings);

@@ -46,6 +46,8 @@ pub struct NodeDiagnosis {
     pub certificate_expires_in_ms: Option<i64>,
     /// Connected nodes that do not answer at their address for clients. Needs a probe.
     pub unreachable_nodes: Vec<NodeId>,
+    /// Whether a majority of the nodes answers too late for the leases of leaders.
+    pub has_slow_links: bool,
     /// The topics by name, including partitions without a replica on this node.
     pub topics: Vec<(String, Vec<PartitionReport>)>,
     /// Whether topics were left out because the caller may not describe them.
@@ -111,6 +113,7 @@ impl Admin {
             replicas_max: local.node().replicas_max,
             certificate_expires_in_ms: expiry.map(|at_ms| at_ms.saturating_sub(now_ms)),
             unreachable_nodes,
+            has_slow_links: local.host.has_slow_links(),
             topics: visible
                 .into_iter()
                 .map(|it| (it.name.clone(), partitions(local, it)))

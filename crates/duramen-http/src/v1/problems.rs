@@ -119,6 +119,7 @@ impl Question for Diagnose {
             topics: topics
                 .map(|(name, all)| (name, all.into_iter().map(partition).collect()))
                 .collect(),
+            has_slow_links: own.has_slow_links,
             has_hidden_topics: own.has_hidden_topics,
             unenforced_settings: own.unenforced_settings,
             dead_letter_settings: own.dead_letter_settings.into_iter().map(setting).collect(),

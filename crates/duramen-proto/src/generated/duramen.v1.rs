@@ -727,6 +727,9 @@ pub struct DescribeNodeResponse {
     /// Absent without tiered topics. Needs `probe`.
     #[prost(message, optional, tag = "16")]
     pub tier: ::core::option::Option<TierReport>,
+    /// Whether a majority of the nodes is connected, but answers too late for the leases of leaders.
+    #[prost(bool, tag = "17")]
+    pub has_slow_links: bool,
 }
 /// What one node knows about tiered topics. Sizes, `disk_full_in_ms`, `store_error`, `read_error` and
 /// `catalog` need the permission to describe the cluster.

@@ -201,6 +201,17 @@ impl Links {
         self.lock().get(&node).map_or(Duration::ZERO, |peer| peer.round_trip)
     }
 
+    /// How long a majority of the nodes usually takes to answer; `None` if none is connected.
+    pub(crate) fn majority_round_trip(&self) -> Option<Duration> {
+        let peers = self.lock();
+        let connected = peers.values().filter(|peer| peer.urgent.is_up());
+        let mut times: Vec<Duration> = connected.map(|peer| peer.round_trip).collect();
+        // This node belongs to the majority.
+        times.push(Duration::ZERO);
+        times.sort_unstable();
+        times.get(peers.len().div_ceil(2)).copied()
+    }
+
     /// Records the time of an answer. It counts only up to a limit, so that a pause is soon forgotten.
     pub(crate) fn note_round_trip(&self, node: NodeId, took: Duration) {
         if let Some(peer) = self.lock().get_mut(&node) {

@@ -190,6 +190,13 @@ pub(super) const NODE_SICK: Check = Check {
     advice: "repair the node's disk, or its connections to the other nodes; it then returns by itself",
 };
 
+pub(super) const LINKS_SLOW: Check = Check {
+    severity: Severity::Warning,
+    name: "links-slow",
+    problem: "nodes wait over 340 ms for the answers of a majority, so calls are slow or fail",
+    advice: "check the network between the nodes, and their CPU load",
+};
+
 pub(super) const DISK_SLOW: Check = Check {
     severity: Severity::Warning,
     name: "disk-slow",

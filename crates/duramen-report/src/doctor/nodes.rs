@@ -70,6 +70,22 @@ pub(super) fn check(nodes: &[SurveyedNode], findings: &mut Findings) {
     }
 }
 
+/// If all links are slow, no node steps aside, because no other node would do better.
+pub(super) fn check_links(
+    nodes: &[SurveyedNode],
+    earlier: &[SurveyedNode],
+    findings: &mut Findings,
+) {
+    let is_slow = |node: &SurveyedNode| node.report.as_ref().is_some_and(|it| it.has_slow_links);
+    for node in nodes {
+        let id = node.listed.node;
+        let was_fast = earlier.iter().any(|it| it.listed.node == id && !is_slow(it));
+        if is_slow(node) && !was_fast {
+            findings.add_for(checks::LINKS_SLOW, Subject::node(id), format!("node {id}"));
+        }
+    }
+}
+
 fn check_disk(id: u64, report: &NodeReport, findings: &mut Findings) {
     if let Some(free) = report.disk_free_bytes {
         let reserve = report.disk_reserve_bytes;

@@ -83,6 +83,16 @@ fn each_problem_of_a_node_has_one_finding() {
 }
 
 #[test]
+fn slow_links_are_reported_if_a_second_look_confirms_them() {
+    let mut slow = healthy(1);
+    slow[1].report.as_mut().unwrap().has_slow_links = true;
+    assert!(needs_second_look(&slow));
+    assert_eq!(names(&diagnose(&slow, &slow, &[])), "links-slow");
+    assert_eq!(names(&diagnose(&slow, &healthy(1), &[])), "");
+    assert_eq!(names(&diagnose(&healthy(1), &slow, &[])), "");
+}
+
+#[test]
 fn differences_between_nodes_are_found() {
     assert_eq!(viewed(|it| it.nodes[1].alive = false), "unreachable");
     assert_eq!(viewed(|it| it.nodes[1].sickness = Some("its disk hangs".into())), "node-sick");
