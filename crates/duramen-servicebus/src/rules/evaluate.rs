@@ -61,11 +61,11 @@ enum Place<'a> {
 }
 
 /// A part of a `LIKE` pattern.
-#[derive(Clone, Copy, PartialEq, Eq)]
 enum Part {
     Many,
     One,
-    Exact(char),
+    /// One byte of a character.
+    Exact(u8),
 }
 
 impl<'a> Evaluation<'a> {
@@ -79,7 +79,10 @@ impl<'a> Evaluation<'a> {
     }
 
     fn spend(&mut self, work: usize) -> Outcome<()> {
-        self.work_left = self.work_left.checked_sub(work).ok_or("the rule needs too much work")?;
+        if work > self.work_left {
+            return Err("the rule needs too much work");
+        }
+        self.work_left -= work;
         Ok(())
     }
 
@@ -189,21 +192,26 @@ impl<'a> Evaluation<'a> {
 
     /// After a mismatch, only the latest `%` needs to take another character.
     fn is_like(&mut self, text: &str, pattern: &[Part]) -> Outcome<bool> {
-        let (mut rest, mut next) = (text.chars(), 0_usize);
-        let mut latest: Option<(std::str::Chars<'_>, usize)> = None;
+        let bytes = text.as_bytes();
+        let mut at = 0;
+        let mut next = 0;
+        // The places in the text and in the pattern after the latest `%`.
+        let mut latest: Option<(usize, usize)> = None;
         loop {
             self.spend(1)?;
-            let part = pattern.get(next).copied();
+            let part = pattern.get(next);
             next += 1;
-            if part == Some(Part::Many) {
-                latest = Some((rest.clone(), next));
-                continue;
-            }
-            let Some(found) = rest.next() else { return Ok(part.is_none()) };
-            if part != Some(Part::One) && part != Some(Part::Exact(found)) {
-                let Some((start, after)) = &mut latest else { return Ok(false) };
-                start.next();
-                (rest, next) = (start.clone(), *after);
+            match part {
+                Some(Part::Many) => latest = Some((at, next)),
+                _ if at == bytes.len() => return Ok(part.is_none()),
+                Some(Part::One) => at = text.ceil_char_boundary(at + 1),
+                Some(Part::Exact(byte)) if *byte == bytes[at] => at += 1,
+                _ => {
+                    let Some((start, after)) = latest else { return Ok(false) };
+                    at = text.ceil_char_boundary(start + 1);
+                    next = after;
+                    latest = Some((at, next));
+                }
             }
         }
     }
@@ -280,14 +288,21 @@ fn parts(pattern: &str, escape: Option<Scalar>) -> Outcome<Vec<Part>> {
     };
     let (mut rest, mut all) = (pattern.chars(), Vec::new());
     while let Some(next) = rest.next() {
-        all.push(match next {
+        match next {
             _ if Some(next) == escape => {
-                Part::Exact(rest.next().ok_or("a pattern ends with its escape character")?)
+                push_exact(
+                    &mut all,
+                    rest.next().ok_or("a pattern ends with its escape character")?,
+                );
             }
-            '%' => Part::Many,
-            '_' => Part::One,
-            _ => Part::Exact(next),
-        });
+            '%' => all.push(Part::Many),
+            '_' => all.push(Part::One),
+            _ => push_exact(&mut all, next),
+        }
     }
     Ok(all)
+}
+
+fn push_exact(parts: &mut Vec<Part>, character: char) {
+    parts.extend(character.encode_utf8(&mut [0; 4]).bytes().map(Part::Exact));
 }

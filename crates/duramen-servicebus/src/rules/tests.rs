@@ -77,6 +77,8 @@ fn filters_are_true_false_or_unknown() {
         ("color LIKE '%_d%' AND long LIKE '%aa' AND color NOT LIKE 're'", Some(true)),
         ("[a]]b] LIKE '_!%' ESCAPE '!' AND \"a]b\" = '5%'", Some(true)),
         ("color LIKE 'r!%' ESCAPE '!'", Some(false)),
+        ("'äö€ü' LIKE '_ö_ü' AND 'äö€ü' LIKE '%ö__' AND '€%' LIKE '€€€%' ESCAPE '€'", Some(true)),
+        ("'€' LIKE '%__' OR 'ä' LIKE 'ö' OR '€a' LIKE '%__a'", Some(false)),
         ("p('col' + 'or') = 'red' AND property('sys.Label') LIKE 'it%'", Some(true)),
         ("sys.EnqueuedTimeUtc < '2020-01-01'", Some(true)),
     ] {
