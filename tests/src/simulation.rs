@@ -233,7 +233,7 @@ fn outcome(world: &World, losses: Losses) -> Outcome {
         converged_ms: world.converged_after.get().map_or(0, millis),
         leaders: witness.leaders,
         truncations: witness.truncations,
-        group: world.group.counts.take(),
+        group: world.counts.take(),
         branches: Rare::ALL.iter().map(|it| (format!("{it:?}"), it.count())).collect(),
     };
     let trace = world.trace.borrow();

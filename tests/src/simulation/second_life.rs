@@ -202,7 +202,7 @@ async fn restore_and_check(
             }
         }
     }
-    world.group.count("second_lives");
+    world.count("second_lives");
     Ok(())
 }
 
@@ -224,7 +224,7 @@ impl Restored<'_> {
                     if *offset >= end {
                         return Err(format!("the catalog lacks {name}-{partition}/{offset}"));
                     }
-                    self.world.group.count("saved_records");
+                    self.world.count("saved_records");
                 }
             }
         }

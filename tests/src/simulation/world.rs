@@ -131,6 +131,8 @@ pub(super) struct World {
     pub(super) unfinished: RefCell<BTreeSet<Load>>,
     pub(super) recorder: Recorder,
     pub(super) group: GroupBook,
+    /// How often each counted event of the loads and checks has happened.
+    pub(super) counts: RefCell<BTreeMap<String, u64>>,
     pub(super) witness: RefCell<Witness>,
     pub(super) tally: RefCell<Tally>,
     pub(super) keys: RefCell<Vec<KeyName>>,
@@ -190,6 +192,7 @@ impl World {
             trace: RefCell::new(trace),
             recorder: Recorder::default(),
             group: GroupBook::default(),
+            counts: RefCell::default(),
             witness: RefCell::default(),
             tally: RefCell::default(),
             keys: RefCell::default(),
@@ -234,6 +237,11 @@ impl World {
             // A failed assertion ends the process, so no line may wait.
             drop(writeln!(std::io::stdout(), "{line}"));
         }
+    }
+
+    /// Counts an event.
+    pub(super) fn count(&self, event: &str) {
+        *self.counts.borrow_mut().entry(event.to_owned()).or_default() += 1;
     }
 
     /// Records a violation of a guarantee, which ends the run.

@@ -47,7 +47,7 @@ pub(super) async fn run(world: Rc<World>) {
         return;
     }
     if findings.as_ref().is_ok_and(|checks| !checks.is_empty()) {
-        world.group.count("diagnoses");
+        world.count("diagnoses");
     }
     let cause = match kind {
         FaultKind::HungDisk | FaultKind::RefusePeers => Some("node-sick"),

@@ -100,3 +100,15 @@ fn audit(
         world.violated(format!("the group broke a rule in {}-{}: {violation:?}", key.0, key.1));
     }
 }
+
+/// Records the id of a topic that was created during the run. Returns whether an earlier topic had
+/// the same name.
+fn saw_topic(world: &World, name: &str, id: TopicId) -> bool {
+    let mut ids = world.group.ids.borrow_mut();
+    let ids = ids.entry(name.to_owned()).or_default();
+    if !ids.contains(&id) {
+        world.count(if ids.is_empty() { "topics_created" } else { "topics_recreated" });
+        ids.push(id);
+    }
+    ids.first() != Some(&id)
+}

@@ -63,7 +63,7 @@ async fn try_run(world: &World, client: &Client) -> Result<(), String> {
         Ok(records)
     };
     for record in world.insist("find all acknowledged records", complete).await? {
-        world.group.count(history.check_authors(&record)?);
+        world.count(history.check_authors(&record)?);
     }
     Ok(())
 }

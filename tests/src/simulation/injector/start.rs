@@ -91,7 +91,7 @@ impl Injector {
         let link = if kind == FaultKind::Hold { Link::Held } else { Link::Cut };
         let request =
             self.network.request(sim, &pairs(&[host.to_owned()], &names(&self.nodes)), link);
-        self.world.group.count("isolations");
+        self.world.count("isolations");
         self.world.note(format_args!("{} of {host} for {} ms", kind.name(), lasts.as_millis()));
         self.active.push(Active { kind, until: sim.elapsed() + lasts, undo: Undo::Link(request) });
     }

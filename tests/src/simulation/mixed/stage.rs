@@ -80,7 +80,7 @@ impl Stage {
     /// Counts an event for the figures, and adds it to the trace.
     pub(super) fn count(&self, event: &str) {
         self.world.note(event);
-        self.world.group.count(event);
+        self.world.count(event);
     }
 
     /// Waits until the load may add entries to the metadata's log, as a backup does.
@@ -97,7 +97,7 @@ impl Stage {
         let offset = duramen_client::Offset::new(before);
         if client.admin().delete_records(topic, PARTITION, offset).await.is_ok() {
             self.world.note(format_args!("{topic} is deleted before {before}"));
-            self.world.group.count("deletions");
+            self.world.count("deletions");
         }
     }
 

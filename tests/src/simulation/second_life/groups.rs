@@ -45,7 +45,7 @@ impl Restored<'_> {
                         "the catalog lacks the commit of {group} at {topic}-{partition}/{offset}"
                     ));
                 }
-                self.world.group.count("saved_commits");
+                self.world.count("saved_commits");
             }
         }
         Ok(())
@@ -77,7 +77,7 @@ impl Restored<'_> {
                     "{group} is at {offset:?} of {topic}-{partition}, not in {allowed:?}"
                 ));
             }
-            self.world.group.count("restored_offsets");
+            self.world.count("restored_offsets");
         }
         Ok(())
     }
@@ -112,7 +112,7 @@ impl Restored<'_> {
             if offsets.iter().any(|(partition, end)| committed.get(partition) < Some(end)) {
                 return Err(format!("{group} has committed {committed:?}, not {offsets:?}").into());
             }
-            self.world.group.count("restored_groups");
+            self.world.count("restored_groups");
         }
         Ok(())
     }

@@ -74,7 +74,7 @@ impl Restored<'_> {
                 return Err(format!("the queue {name} does not drain: {state:?}").into());
             }
         }
-        self.world.group.count("restored_queues");
+        self.world.count("restored_queues");
         Box::pin(self.account_for(name, topic, missing)).await
     }
 
@@ -87,7 +87,7 @@ impl Restored<'_> {
             {
                 if *at > self.writing.end && *offset < range.offsets.end {
                     places.insert((partition, *offset));
-                    self.world.group.count("leases_after_catalog");
+                    self.world.count("leases_after_catalog");
                 }
             }
             let new = readings[partition as usize].values.range(range.offsets.end..);

@@ -8,7 +8,7 @@ use duramen_client::{
     GroupSubscription, NamedPartition,
 };
 
-use super::{GROUP, LATE_TOPICS, PATTERN, audit};
+use super::{GROUP, LATE_TOPICS, PATTERN, audit, saw_topic};
 use crate::simulation::clients::{RETRY, connect};
 use crate::simulation::rng::Rng;
 use crate::simulation::world::{Phase, World};
@@ -48,10 +48,10 @@ pub(super) async fn run(world: &World, number: u32) {
         };
         let ended = async {
             let consumer = client.group_consumer(GROUP, topics, options).await?;
-            world.group.count(if has_pattern { "pattern_joins" } else { "name_joins" });
+            world.count(if has_pattern { "pattern_joins" } else { "name_joins" });
             // A new member gets its partitions only after the next assignment is computed.
             if is_static && !consumer.assignment().is_empty() {
-                world.group.count("static_joins_with_partitions");
+                world.count("static_joins_with_partitions");
             }
             let mut process =
                 Process { world, number, consumer, has_pattern, last: BTreeMap::new() };
@@ -98,18 +98,18 @@ impl Process<'_> {
     }
 
     async fn stop(self, rng: &Rng, is_static: bool) -> Result<(), ClientError> {
-        let group = &self.world.group;
-        if group.is_finished.get() {
+        let world = self.world;
+        if world.group.is_finished.get() {
             Ok(())
         } else if rng.percent(35) {
-            group.count("members_crashed");
+            world.count("members_crashed");
             self.consumer.abort();
             Ok(())
         } else if is_static && rng.percent(80) {
-            group.count("static_restarts");
+            world.count("static_restarts");
             self.consumer.close_for_restart().await
         } else {
-            group.count("members_closed");
+            world.count("members_closed");
             self.consumer.close().await
         }
     }
@@ -118,8 +118,8 @@ impl Process<'_> {
         while let Some(event) = self.consumer.events().try_next() {
             self.world.note(format_args!("member {}: {event:?}", self.number));
             match event {
-                GroupEvent::Reset(_) => self.world.group.count("resets_while_reading"),
-                GroupEvent::Lost(_) => self.world.group.count("grants_lost"),
+                GroupEvent::Reset(_) => self.world.count("resets_while_reading"),
+                GroupEvent::Lost(_) => self.world.count("grants_lost"),
                 _ => {}
             }
         }
@@ -147,13 +147,13 @@ impl Process<'_> {
         audit(world, (name.topic_id, name.partition), |audit| {
             audit.delivered(number, offset, value)
         });
-        world.group.count("records");
+        world.count("records");
         if LATE_TOPICS.contains(&&*name.topic) {
-            if world.group.saw_topic(&name.topic, name.topic_id) {
-                world.group.count("records_of_recreated_topics");
+            if saw_topic(world, &name.topic, name.topic_id) {
+                world.count("records_of_recreated_topics");
             }
             if self.has_pattern {
-                world.group.count("records_of_later_topics_by_pattern");
+                world.count("records_of_later_topics_by_pattern");
             }
         }
         world.may_commit(GROUP, &record.topic, record.partition, offset + 1);
@@ -177,7 +177,7 @@ impl Process<'_> {
         for outcome in outcomes.into_iter().filter(|outcome| outcome.result.is_ok()) {
             let (name, offset) = (outcome.partition, outcome.offset.get());
             world.note(format_args!("member {number} committed {name}/{offset}"));
-            world.group.count("commits");
+            world.count("commits");
             let key = (name.topic_id, name.partition);
             let asked = marks.get(&key).copied().unwrap_or_default();
             audit(world, key, |audit| audit.committed(asked, offset));

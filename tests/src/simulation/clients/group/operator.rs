@@ -5,7 +5,7 @@ use std::time::Duration;
 use duramen_client::{Client, ClientError, GroupOffset, NewTopic, PartitionId, ProducerOptions};
 use duramen_types::Offset;
 
-use super::{GROUP, LATE_TOPICS, audit};
+use super::{GROUP, LATE_TOPICS, audit, saw_topic};
 use crate::simulation::clients::RETRY;
 use crate::simulation::rng::Rng;
 use crate::simulation::world::World;
@@ -28,7 +28,7 @@ pub(super) async fn change_topics(world: &World, client: &Client) {
             let deleted = admin.delete_topic(name).await;
             world.note(format_args!("deletion of {name}: {deleted:?}"));
             if deleted.is_ok() {
-                world.group.count("topics_deleted");
+                world.count("topics_deleted");
                 world.deleted.borrow_mut().extend(created);
             }
         }
@@ -41,7 +41,7 @@ async fn write(world: &World, client: &Client, rng: &Rng, name: &str) -> Result<
         ProducerOptions { delivery_timeout: Duration::from_secs(3), ..ProducerOptions::default() };
     let producer = client.producer(name, options).await?;
     let (id, partitions) = (producer.topic_id(), producer.partitions());
-    world.group.saw_topic(name, id);
+    saw_topic(world, name, id);
     // The history of the run would demand these records even after their topic is deleted.
     let recorder = Recorder::default();
     let writer = Writer { producer, recorder, process: 0, first_key: 0, value_bytes: 16 };
@@ -96,7 +96,7 @@ async fn reset(world: &World, client: &Client, rng: &Rng) -> Result<(), ClientEr
         Err(_) => ("resets_unknown", None),
     };
     world.note(format_args!("the reset counts among {event}"));
-    world.group.count(event);
+    world.count(event);
     if let Some(is_applied) = is_applied {
         audits.borrow_mut().entry(key).or_default().end_reset(is_applied);
     }

@@ -102,7 +102,7 @@ fn judge(
         }
     }
     for verdict in verdicts.values() {
-        world.group.count(match verdict {
+        world.count(match verdict {
             Some(true) => "committed",
             Some(false) => "aborted",
             None => "unknown_verdicts",

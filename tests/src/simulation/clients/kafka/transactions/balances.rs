@@ -72,7 +72,7 @@ impl Balances {
                     world.violated(format!("{BALANCES} has lost the last value at {offset}"));
                 }
             }
-            world.group.count("reads_during_compaction");
+            world.count("reads_during_compaction");
         }
     }
 
@@ -103,7 +103,7 @@ async fn explain_delay(world: &World, client: &Client) {
     };
     let appended = Box::pin(probe).await.map_or(0, |stored| stored.append_time.millis_since(EPOCH));
     if Duration::from_millis(appended) > world.now() + CONVERGE_WITHIN {
-        world.group.count("late_compactions");
+        world.count("late_compactions");
     } else {
         world.violated(format!("the compaction of {BALANCES} does not finish"));
     }
