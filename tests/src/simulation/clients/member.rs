@@ -129,6 +129,7 @@ impl Reader {
         for CommitOutcome { partition, offset, result } in outcomes {
             let Some(key) = self.world.key(0, partition.partition) else { continue };
             if result.is_ok() {
+                self.world.advance("commits of a group");
                 self.world.committed(GROUP, &partition.topic, partition.partition, offset.get());
             }
             let answer = match result {

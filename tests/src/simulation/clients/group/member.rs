@@ -148,6 +148,7 @@ impl Process<'_> {
             audit.delivered(number, offset, value)
         });
         world.count("records");
+        world.advance("reads of a changing group");
         if LATE_TOPICS.contains(&&*name.topic) {
             if saw_topic(world, &name.topic, name.topic_id) {
                 world.count("records_of_recreated_topics");
@@ -178,6 +179,7 @@ impl Process<'_> {
             let (name, offset) = (outcome.partition, outcome.offset.get());
             world.note(format_args!("member {number} committed {name}/{offset}"));
             world.count("commits");
+            world.advance("commits of a changing group");
             let key = (name.topic_id, name.partition);
             let asked = marks.get(&key).copied().unwrap_or_default();
             audit(world, key, |audit| audit.committed(asked, offset));

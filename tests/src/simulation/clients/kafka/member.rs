@@ -199,6 +199,9 @@ impl<'a> Member<'a> {
             _ => CommitAnswer::Unknown,
         };
         self.world.note(format_args!("Kafka member {member} commits {key}/{offset}: {answer:?}"));
+        if code == Some(0) {
+            self.world.advance("commits of a Kafka group");
+        }
         let commit = Commit { asked, member, generation, key, offset, answer };
         self.record(GroupEvent::Committed(commit));
         // A request without a response may arrive after a later commit and lower the offset. The
