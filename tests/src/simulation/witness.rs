@@ -10,13 +10,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_env::witness::ReplicaEvent;
-use duramen_types::{LogIndex, NodeId, ReplicaId, Term};
+use duramen_types::{LogIndex, NodeId, PartitionId, ReplicaId, Term, TopicId};
 
 /// Number of acknowledged entries per replica whose terms are remembered.
 const POINTS_KEPT: usize = 64;
 
 /// The name of the metadata group.
 pub(super) const METADATA: &str = "metadata";
+
+/// Returns the name of a partition's group.
+pub(super) fn group_name(topic: TopicId, partition: PartitionId) -> String {
+    format!("{topic}-{partition}")
+}
 
 /// The commitments of all replicas.
 #[derive(Debug, Default)]

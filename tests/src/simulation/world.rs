@@ -26,7 +26,7 @@ use super::progress::Progress;
 use super::second_life::{Event, LostCluster, Timeline};
 use super::security::Processes;
 use super::wires::Wires;
-use super::witness::Witness;
+use super::witness::{Witness, group_name};
 use crate::tiered::Probe;
 use crate::workload::Recorder;
 
@@ -74,7 +74,7 @@ pub(super) struct KeyName {
 impl KeyName {
     /// Returns the name of its Raft group.
     pub(super) fn group(&self) -> String {
-        format!("{}-{}", self.id, self.partition)
+        group_name(self.id, self.partition)
     }
 }
 

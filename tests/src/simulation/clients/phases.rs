@@ -12,7 +12,7 @@ use duramen_types::{FeatureLevel, NodeId};
 
 use super::super::load::Load;
 use super::super::plan::BULK;
-use super::super::witness::METADATA;
+use super::super::witness::{METADATA, group_name};
 use super::super::world::{CONVERGE_WITHIN, KeyName, Phase, World};
 use super::super::{SimError, second_life};
 use super::admin::observe;
@@ -225,14 +225,20 @@ async fn differing(world: &World, client: &Client) -> Vec<String> {
     }
     let members = (1..=world.members.get()).map(NodeId::new).collect();
     let mut groups = vec![(METADATA.to_owned(), members)];
-    for (at, topic) in world.plan.topics.iter().enumerate() {
-        let described = match client.admin().describe_topic(&topic.name).await {
-            Ok(described) => described,
-            Err(error) => return vec![format!("could not describe {}: {error}", topic.name)],
-        };
-        for partition in described.partitions {
-            let Some(key) = world.key(at, partition.id) else { continue };
-            let group = world.keys.borrow()[key as usize].group();
+    // These include the group shards, and the topics that the loads have created.
+    let topics = match client.admin().list_topics().await {
+        Ok(topics) => topics,
+        Err(error) => return vec![format!("could not list the topics: {error}")],
+    };
+    for name in world.plan.topics.iter().map(|it| it.name.as_str()) {
+        if !topics.iter().any(|it| it.name == name) {
+            differing.push(format!("{name} is not listed"));
+        }
+    }
+    for topic in topics {
+        let planned = world.plan.topic(&topic.name);
+        for partition in topic.partitions {
+            let group = group_name(topic.id, partition.id);
             if let Some(replacement) = partition.replacement {
                 let may_be_lost =
                     replacement.from != replacement.to && world.wiped.get() == Some(replacement.to);
@@ -241,7 +247,9 @@ async fn differing(world: &World, client: &Client) -> Vec<String> {
                 }
                 differing.push(format!("a replica of {group} is being replaced: {replacement:?}"));
             }
-            world.assignment.borrow_mut().insert(key, partition.replicas.clone());
+            if let Some(key) = planned.and_then(|at| world.key(at, partition.id)) {
+                world.assignment.borrow_mut().insert(key, partition.replicas.clone());
+            }
             groups.push((group, partition.replicas));
         }
     }
