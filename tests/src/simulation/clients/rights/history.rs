@@ -103,9 +103,11 @@ impl<'a> History<'a> {
     pub(super) fn check_authors(&self, record: &ConsumerRecord) -> Result<&'static str, String> {
         let unknown = || format!("nobody has caused {record:?}");
         let to = GUARDED.into_iter().find(|it| **it == *record.topic).ok_or_else(unknown)?;
+        let attempt_of = |mark: Option<&[u8]>| {
+            mark_in(mark).and_then(|it| self.attempts.borrow().get(it).copied()).ok_or_else(unknown)
+        };
         let check = |mark: Option<&[u8]>| {
-            let attempt = mark_in(mark).and_then(|it| self.attempts.borrow().get(it).copied());
-            let attempt = attempt.ok_or_else(unknown)?;
+            let attempt = attempt_of(mark)?;
             if self.may_cause(attempt, to) {
                 Ok(attempt.action)
             } else {
@@ -113,17 +115,14 @@ impl<'a> History<'a> {
             }
         };
         let header = |key: &str| record.headers.iter().find(|it| it.key == key);
-        // A queue forwards with the current permission of the setting's owner.
-        if header(HOPS).is_some() {
-            let sent = mark_in(record.value.as_deref())
-                .and_then(|it| self.attempts.borrow().get(it).copied())
-                .ok_or_else(unknown)?;
-            let mut forwards = GUARDED.into_iter().flat_map(|from| self.forwards(from));
-            if !forwards.any(|(user, next)| {
-                next == to
-                    && (self.is_upgraded
-                        || self.permissions.of(user, to).may_write(sent.began, Duration::MAX))
-            }) {
+        if let Some(hops) = header(HOPS) {
+            let hops = mark_in(hops.value.as_deref()).ok_or_else(unknown)?;
+            // A rejection begins a new way.
+            let origin = match header(DEAD_ERROR) {
+                Some(error) => attempt_of(error.value.as_deref())?,
+                None => attempt_of(record.value.as_deref())?,
+            };
+            if !self.may_arrive(origin, hops, to) {
                 return Err(format!("{to}/{} was forwarded without permission", record.offset));
             }
             return Ok("guarded_forwards");
@@ -143,6 +142,22 @@ impl<'a> History<'a> {
         })
     }
 
+    /// Whether queues may bring the record of an attempt to a topic in so many hops. Each forwards with
+    /// the current permission of the setting's owner.
+    fn may_arrive(&self, origin: Attempt, hops: usize, to: Name) -> bool {
+        if hops == 0 {
+            return self.may_cause(origin, to);
+        }
+        let may_write = |owner: Name| {
+            self.is_upgraded
+                || self.permissions.of(owner, to).may_write(origin.began, Duration::MAX)
+        };
+        GUARDED.into_iter().any(|from| {
+            self.forwards(from).any(|(owner, next)| next == to && may_write(owner))
+                && self.may_arrive(origin, hops - 1, from)
+        })
+    }
+
     /// Whether a record with the mark of an attempt may be in a topic.
     fn may_cause(&self, attempt: Attempt, to: Name) -> bool {
         let since =
@@ -151,8 +166,9 @@ impl<'a> History<'a> {
             Action::Produce { topic } | Action::Output { to: topic, .. } => {
                 topic == to && self.was_allowed(attempt, to)
             }
+            // Before level 14, a sender also writes the forwarded records.
             Action::Send { topic } => {
-                self.reaches(topic, to)
+                (topic == to || (self.is_upgraded && self.reaches(topic, to)))
                     && self.was_allowed(attempt, topic)
                     && self.was_allowed(attempt, to)
             }
@@ -196,5 +212,40 @@ impl<'a> History<'a> {
 
     fn reaches(&self, from: Name, to: Name) -> bool {
         from == to || self.forwards(from).any(|(_, next)| self.reaches(next, to))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::action::USERS;
+    use super::*;
+    use crate::simulation::rng::Rng;
+
+    #[test]
+    fn forwarded_record_needs_an_allowed_way_from_its_sender() {
+        let permissions = Permissions::draw(&Rng::new(1, 1));
+        let history = History::new(&permissions, false);
+        let [first, second, third] = GUARDED;
+        let now = Duration::ZERO;
+        let act_as_writer = |topic, action| {
+            let user = USERS.into_iter().find(|it| permissions.of(it, topic).may_write(now, now));
+            let mark = history.begin(user.unwrap(), action, now);
+            history.attempts.borrow()[mark]
+        };
+        let forward = |topic, to| {
+            let change = Change {
+                topic,
+                copy: Setting::Keep,
+                forward: Setting::To(to),
+                dead_letters: Setting::Keep,
+            };
+            act_as_writer(to, Action::Subscribe(change));
+        };
+        let sent = act_as_writer(first, Action::Send { topic: first });
+        let arrives = || [0, 1, 2].map(|hops| history.may_arrive(sent, hops, third));
+        forward(second, third);
+        assert_eq!(arrives(), [false; 3]);
+        forward(first, second);
+        assert_eq!(arrives(), [false, false, true]);
     }
 }
