@@ -160,7 +160,14 @@ impl Injector {
 
     fn latency(&mut self, sim: &Sim<'_>, episode: Episode) {
         let Some(node) = self.target(50) else { return };
-        self.network.set_latency(sim, &node.name, Some(self.rng.of(20..=400)));
+        let is_widespread = self
+            .world
+            .plan
+            .sickness
+            .is_some_and(|it| it.may_hit_majority && it.episode.at == episode.at);
+        // The round trips of a majority are then too long for leases.
+        let most_ms = if is_widespread { 600..=900 } else { 20..=400 };
+        self.network.set_latency(sim, &node.name, Some(self.rng.of(most_ms)));
         self.began(sim, episode, &[Rc::clone(&node)], Undo::Latency(node));
     }
 
