@@ -10,7 +10,12 @@ from test_amqp import Consumer, connect, drain, exists
 from test_amqp_upgrade import old_cluster
 from test_backup_contents import S3, Node, store  # noqa: F401
 
-DECLARATIONS = {"exclusive": {"exclusive": True}, "consumed": {"auto_delete": True}, "expiring": {"arguments": {"x-expires": 3_600_000}}}
+IDLE_SECONDS = 20
+DECLARATIONS = {
+    "exclusive": {"exclusive": True},
+    "consumed": {"auto_delete": True},
+    "expiring": {"arguments": {"x-expires": IDLE_SECONDS * 1000}},
+}
 TOPICS = " ".join(f"--topic {it}" for it in DECLARATIONS)
 
 
@@ -24,7 +29,7 @@ def test_restore_is_not_disturbed_by_the_deletion_of_temporary_queues(store, tmp
             channel.queue_declare(name, **declaration)
             channel.basic_publish("", name, "kept")
         Consumer(channel, "consumed")
-        old.run("queue alter expiring --set label.amqp.used-at=1")
+        Consumer(channel, "expiring")
         env = {"DURAMEN_SERVERS": old.address("grpc"), **store.variables()}
         subprocess.run([PROGRAM, "backup", S3], env=env, check=True, timeout=PATIENCE)
 
@@ -44,9 +49,9 @@ def test_restore_is_not_disturbed_by_the_deletion_of_temporary_queues(store, tmp
         new, channel = Node(servers, tmp_path, store), connect(address).channel()
         restored = pool.submit(new, f"restore {S3} {TOPICS}")
         assert filling.wait(PATIENCE)
-        # The restored queues would end before this one.
+        # The restored queues would end before this one. Their recorded use is then older than their timeout.
         new.create("z-last")
-        new("queue create z-last --topic z-last --set label.amqp.id=1 --set label.amqp.consumed=true")
+        new(f"queue create z-last --topic z-last --set idle.timeout={IDLE_SECONDS}s")
         wait_for(lambda: "z-last" not in "".join(new("queue list --json")))
         may_fill.set()
         restored.result()
