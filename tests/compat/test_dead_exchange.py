@@ -105,10 +105,18 @@ def error_of(cluster, line):
     return caught.value.stderr
 
 
-def test_mistyped_exchange_is_rejected(cluster, name, dead):
+def test_mistyped_exchange_changes_nothing(cluster, name, dead):
     for line in f"queue alter {dead}", f"queue create {name}":
         assert 'no exchange "faild"' in error_of(cluster, f"{line} --set dead.exchange=faild")
     assert (listed(cluster, name), settings(cluster, dead)["dead.exchange"]) == (set(), "none")
+    assert not listed(cluster, name, "topic")
+
+
+@pytest.mark.parametrize("key", ["dead.letters", "forward"])
+def test_mistyped_destination_leaves_no_topic(cluster, name, key):
+    for options in "", "--dry-run":
+        assert "faild" in error_of(cluster, f"queue create {name} --set {key}=faild {options}")
+    assert not listed(cluster, name, "topic")
 
 
 def test_destination_that_is_too_small_holds_a_delayed_message(node):

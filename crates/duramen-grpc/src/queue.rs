@@ -101,7 +101,7 @@ impl QueueService for QueueApi {
     async fn create_queue(&self, request: Request<v1::ChangeQueueRequest>) -> Reply<v1::Queue> {
         let (session, request) = split(request);
 
-        if request.topics.is_empty() {
+        if request.topics.is_empty() && !request.dry_run {
             return answered(Err(invalid("topics", "must contain at least one topic")));
         }
         if !request.remove_topics.is_empty() {

@@ -60,14 +60,10 @@ impl Queues {
         {
             owners::authorize_forwarding(local, caller, queue)?;
         }
-        // A backup may have any rule, and lack the destination.
+        // A backup may have any rule, and lack the destination. A restore makes no dry run.
         let is_restoring =
             |id: &_| local.metadata().state().topic_by_id(*id).is_some_and(|it| it.is_restoring());
-        if queue.topics.keys().all(is_restoring) {
-            // A queue is tried before its topic exists, and a restore makes no dry run.
-            if edit.dry_run {
-                self.check_exchange_exists(queue, edit)?;
-            }
+        if !edit.dry_run && queue.topics.keys().all(is_restoring) {
             return Ok(());
         }
         self.check_exchange_exists(queue, edit)?;

@@ -1,7 +1,7 @@
 //! `duramen queue create` and `duramen queue alter`.
 
 use clap::Args;
-use duramen_client::{ErrorCode, NewTopic, QueueChange, QueueDefinition, QueueTopic};
+use duramen_client::{ErrorCode, NewTopic, Queue, QueueChange, QueueDefinition, QueueTopic};
 use duramen_command::context::Context;
 use duramen_command::error::CliError;
 use duramen_command::{output, values};
@@ -85,10 +85,8 @@ pub(super) async fn create(args: CreateArgs, context: &Context) -> Result<(), Cl
         Err(error) if has_own_topic && error.code() == Some(ErrorCode::UnknownTopic) => {}
         created => return print(verb, &created?, dry_run, context),
     }
-    // A node checks the settings only if the topic exists. A typo must not leave a topic behind.
-    spelling::to_stored(change.set.clone(), context.now())
-        .and_then(|set| Policy::parse(name, &set))
-        .map_err(|error| CliError::Failed(error.to_string()))?;
+    // A typo must not leave a topic behind.
+    check_settings(&queue, &change, context).await?;
     let topic = NewTopic::new(name).partitions(1);
     match client.admin().create_topic(if dry_run { topic.validate_only() } else { topic }).await {
         Ok(_) => output::note(&format!("{verb} topic {name} with 1 partition")),
@@ -100,6 +98,24 @@ pub(super) async fn create(args: CreateArgs, context: &Context) -> Result<(), Cl
         false => queue.create(change).await?,
     };
     print(verb, &definition, dry_run, context)
+}
+
+/// Checks the settings of a new queue before its topic exists.
+async fn check_settings(
+    queue: &Queue,
+    change: &QueueChange,
+    context: &Context,
+) -> Result<(), CliError> {
+    spelling::to_stored(change.set.clone(), context.now())
+        .and_then(|set| Policy::parse(queue.name(), &set))
+        .map_err(|error| CliError::Failed(error.to_string()))?;
+    let trial = QueueChange { topics: Vec::new(), ..change.clone() }.dry_run();
+    match queue.create(trial).await {
+        Ok(_) => Ok(()),
+        // The nodes of Release 2 and Release 3 check nothing without a topic.
+        Err(error) if error.to_string().ends_with("must contain at least one topic") => Ok(()),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// Runs `alter`.

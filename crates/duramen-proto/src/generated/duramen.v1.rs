@@ -3082,7 +3082,7 @@ pub struct QueueTopic {
 pub struct ChangeQueueRequest {
     #[prost(string, tag = "1")]
     pub queue: ::prost::alloc::string::String,
-    /// Topics to add, or whose weight changes. CreateQueue needs at least one.
+    /// Topics to add, or whose weight changes. CreateQueue needs at least one, except in a dry run.
     #[prost(message, repeated, tag = "2")]
     pub topics: ::prost::alloc::vec::Vec<QueueTopic>,
     #[prost(map = "string, string", tag = "3")]
