@@ -198,8 +198,11 @@ impl<'a> Evaluation<'a> {
         // The places in the text and in the pattern after the latest `%`.
         let mut latest: Option<(usize, usize)> = None;
         loop {
-            self.spend(1)?;
             let part = pattern.get(next);
+            // A character counts once, so its continuation bytes are free.
+            if !matches!(part, Some(Part::Exact(0x80..=0xBF))) {
+                self.spend(1)?;
+            }
             next += 1;
             match part {
                 Some(Part::Many) => latest = Some((at, next)),
