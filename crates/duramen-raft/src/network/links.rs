@@ -201,7 +201,7 @@ impl Links {
         self.lock().get(&node).map_or(Duration::ZERO, |peer| peer.round_trip)
     }
 
-    /// How long a majority of the nodes usually takes to answer; `None` if none is connected.
+    /// The usual round trip to the fastest majority, or `None` if no majority is connected.
     pub(crate) fn majority_round_trip(&self) -> Option<Duration> {
         let peers = self.lock();
         let connected = peers.values().filter(|peer| peer.urgent.is_up());

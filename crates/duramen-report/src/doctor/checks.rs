@@ -193,7 +193,7 @@ pub(super) const NODE_SICK: Check = Check {
 pub(super) const LINKS_SLOW: Check = Check {
     severity: Severity::Warning,
     name: "links-slow",
-    problem: "nodes wait over 340 ms for the answers of a majority, so calls are slow or fail",
+    problem: "round trips to a majority of the nodes are too slow for leaders, so calls may fail",
     advice: "check the network between the nodes, and their CPU load",
 };
 

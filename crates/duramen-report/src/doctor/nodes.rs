@@ -70,6 +70,7 @@ pub(super) fn check(nodes: &[SurveyedNode], findings: &mut Findings) {
     }
 }
 
+/// Reports the nodes that had slow links in both surveys, unless they are reported as sick.
 /// If all links are slow, no node steps aside, because no other node would do better.
 pub(super) fn check_links(
     nodes: &[SurveyedNode],
@@ -80,7 +81,8 @@ pub(super) fn check_links(
     for node in nodes {
         let id = node.listed.node;
         let was_fast = earlier.iter().any(|it| it.listed.node == id && !is_slow(it));
-        if is_slow(node) && !was_fast {
+        let is_sick = seen(node, id).is_some_and(|it| it.sickness.is_some());
+        if is_slow(node) && !was_fast && !is_sick {
             findings.add_for(checks::LINKS_SLOW, Subject::node(id), format!("node {id}"));
         }
     }

@@ -90,6 +90,8 @@ fn slow_links_are_reported_if_a_second_look_confirms_them() {
     assert_eq!(names(&diagnose(&slow, &slow, &[])), "links-slow");
     assert_eq!(names(&diagnose(&slow, &healthy(1), &[])), "");
     assert_eq!(names(&diagnose(&healthy(1), &slow, &[])), "");
+    slow[1].view.as_mut().unwrap().nodes[1].sickness = Some("its network is slow".into());
+    assert_eq!(names(&diagnose(&slow, &slow, &[])), "node-sick");
 }
 
 #[test]
