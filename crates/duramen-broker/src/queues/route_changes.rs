@@ -60,7 +60,8 @@ impl Queues {
         {
             owners::authorize_forwarding(local, caller, queue)?;
         }
-        // A backup may have any rule, and lack the destination. A restore makes no dry run.
+        // A backup may have any rule, and lack the destination. A dry run may have no topics, but
+        // is never a restore.
         let is_restoring =
             |id: &_| local.metadata().state().topic_by_id(*id).is_some_and(|it| it.is_restoring());
         if !edit.dry_run && queue.topics.keys().all(is_restoring) {

@@ -106,14 +106,18 @@ async fn check_settings(
     change: &QueueChange,
     context: &Context,
 ) -> Result<(), CliError> {
-    spelling::to_stored(change.set.clone(), context.now())
+    let policy = spelling::to_stored(change.set.clone(), context.now())
         .and_then(|set| Policy::parse(queue.name(), &set))
         .map_err(|error| CliError::Failed(error.to_string()))?;
+    // Only the real call can judge a route to the topic that is still missing.
+    if [policy.forward, policy.dead_letter_topic].iter().flatten().any(|it| it == queue.name()) {
+        return Ok(());
+    }
     let trial = QueueChange { topics: Vec::new(), ..change.clone() }.dry_run();
     match queue.create(trial).await {
         Ok(_) => Ok(()),
-        // The nodes of Release 2 and Release 3 check nothing without a topic.
-        Err(error) if error.to_string().ends_with("must contain at least one topic") => Ok(()),
+        // Releases 2 and 3 reject a dry run without topics.
+        Err(error) if error.to_string().contains("must contain at least one topic") => Ok(()),
         Err(error) => Err(error.into()),
     }
 }
