@@ -27,6 +27,9 @@ const POLL: Duration = Duration::from_millis(500);
 /// member gets a second session when the group returns to its preferred coordinator.
 const IDLE: Duration = Duration::from_secs(6);
 
+/// It also commits after this time, so that few records do not look like stalled commits.
+const COMMIT_WITHIN: Duration = Duration::from_secs(3);
+
 struct Reader {
     world: Rc<World>,
     plan: MemberPlan,
@@ -69,6 +72,7 @@ impl Reader {
     /// Reads until this consumer leaves or crashes. Returns whether the whole run is over.
     async fn read(&self, mut consumer: GroupConsumer) -> Result<bool, ClientError> {
         let (mut read, mut idle) = (0, Duration::ZERO);
+        let mut commit_at = self.world.now() + COMMIT_WITHIN;
         while read < self.plan.lives || self.world.is_at_least(Phase::Draining) {
             if self.world.is_violated() {
                 return Ok(true);
@@ -90,8 +94,9 @@ impl Reader {
             read += 1;
             self.take(&record);
             self.world.advance("reads of a group");
-            if read % self.plan.commit_every == 0 {
+            if read % self.plan.commit_every == 0 || self.world.now() >= commit_at {
                 self.commit(&consumer).await;
+                commit_at = self.world.now() + COMMIT_WITHIN;
             }
         }
         if self.rng.percent(50) {

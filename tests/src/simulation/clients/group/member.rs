@@ -9,7 +9,7 @@ use duramen_client::{
 };
 
 use super::{GROUP, LATE_TOPICS, PATTERN, audit, saw_topic};
-use crate::simulation::clients::{RETRY, connect};
+use crate::simulation::clients::{CALL_TIMEOUT, RETRY, connect};
 use crate::simulation::rng::Rng;
 use crate::simulation::world::{Phase, World};
 use crate::workload::value_of;
@@ -172,7 +172,9 @@ impl Process<'_> {
             .map(|(key, audit)| (*key, audit.mark()))
             .collect();
         // A member that waited for long would neither read nor be checked while it is cut off.
-        let Ok(Ok(outcomes)) = tokio::time::timeout(3 * POLL, self.consumer.commit()).await else {
+        // Beside a slow node, however, no commit may be that fast.
+        let patience = if world.sick_for().is_some() { CALL_TIMEOUT } else { 3 * POLL };
+        let Ok(Ok(outcomes)) = tokio::time::timeout(patience, self.consumer.commit()).await else {
             return;
         };
         for outcome in outcomes.into_iter().filter(|outcome| outcome.result.is_ok()) {

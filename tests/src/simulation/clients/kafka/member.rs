@@ -29,6 +29,9 @@ const NUMBER: u32 = 2;
 /// finish in time, and a member whose fetch hangs is removed before it commits.
 const SESSION_MS: i32 = 3_000;
 
+/// The kind of call that shows the progress of the group.
+const COMMITS: &str = "commits of a Kafka group";
+
 const ILLEGAL_GENERATION: i16 = 22;
 const UNKNOWN_MEMBER_ID: i16 = 25;
 const REBALANCE_IN_PROGRESS: i16 = 27;
@@ -44,6 +47,7 @@ pub(super) async fn run(world: &World, number: u32) {
         id: StrBytes::default(),
         generation: 0,
     };
+    world.advance(COMMITS);
     while !world.is_load_over() {
         Box::pin(member.read()).await;
         tokio::time::sleep(RETRY).await;
@@ -102,6 +106,8 @@ impl<'a> Member<'a> {
         let request = FindCoordinatorRequest::default().with_key(text(GROUP));
         let found = self.links.call(&node, &request, 3).await.ok()?;
         self.coordinator = format!("{}:{}", found.host.as_str(), found.port);
+        // Asking a silent node in turn would outlast each new session.
+        self.links.trusted = Some(self.coordinator.clone());
         self.check(found.error_code)
     }
 
@@ -200,7 +206,7 @@ impl<'a> Member<'a> {
         };
         self.world.note(format_args!("Kafka member {member} commits {key}/{offset}: {answer:?}"));
         if code == Some(0) {
-            self.world.advance("commits of a Kafka group");
+            self.world.advance(COMMITS);
         }
         let commit = Commit { asked, member, generation, key, offset, answer };
         self.record(GroupEvent::Committed(commit));
