@@ -49,7 +49,7 @@ def test_restore_is_not_disturbed_by_the_deletion_of_temporary_queues(store, tmp
         new, channel = Node(servers, tmp_path, store), connect(address).channel()
         restored = pool.submit(new, f"restore {S3} {TOPICS}")
         assert filling.wait(PATIENCE)
-        # The restored queues would end before this one. Their recorded use is then older than their timeout.
+        # When this queue expires, the restored ones have also been idle for longer than their timeout.
         new.create("z-last")
         new(f"queue create z-last --topic z-last --set idle.timeout={IDLE_SECONDS}s")
         wait_for(lambda: "z-last" not in "".join(new("queue list --json")))

@@ -18,7 +18,7 @@ const POINTS_KEPT: usize = 64;
 /// The name of the metadata group.
 pub(super) const METADATA: &str = "metadata";
 
-/// Returns the name of a partition's group.
+/// Returns the name of a partition's Raft group.
 pub(super) fn group_name(topic: TopicId, partition: PartitionId) -> String {
     format!("{topic}-{partition}")
 }

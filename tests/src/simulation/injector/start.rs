@@ -165,7 +165,7 @@ impl Injector {
             .plan
             .sickness
             .is_some_and(|it| it.may_hit_majority && it.episode.at == episode.at);
-        // The round trips of a majority are then too long for leases.
+        // A widespread sickness makes round trips too long for leader leases.
         let most_ms = if is_widespread { 600..=900 } else { 20..=400 };
         self.network.set_latency(sim, &node.name, Some(self.rng.of(most_ms)));
         self.began(sim, episode, &[Rc::clone(&node)], Undo::Latency(node));

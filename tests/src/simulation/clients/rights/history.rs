@@ -117,7 +117,7 @@ impl<'a> History<'a> {
         let header = |key: &str| record.headers.iter().find(|it| it.key == key);
         if let Some(hops) = header(HOPS) {
             let hops = mark_in(hops.value.as_deref()).ok_or_else(unknown)?;
-            // A rejection begins a new way.
+            // A rejection resets the number of hops.
             let origin = match header(DEAD_ERROR) {
                 Some(error) => attempt_of(error.value.as_deref())?,
                 None => attempt_of(record.value.as_deref())?,
@@ -142,8 +142,8 @@ impl<'a> History<'a> {
         })
     }
 
-    /// Whether queues may bring the record of an attempt to a topic in so many hops. Each forwards with
-    /// the current permission of the setting's owner.
+    /// Whether queues may bring the record of an attempt to a topic in exactly `hops` hops. Each queue
+    /// forwards with the current permission of the setting's owner.
     fn may_arrive(&self, origin: Attempt, hops: usize, to: Name) -> bool {
         if hops == 0 {
             return self.may_cause(origin, to);
@@ -222,7 +222,7 @@ mod tests {
     use crate::simulation::rng::Rng;
 
     #[test]
-    fn forwarded_record_needs_an_allowed_way_from_its_sender() {
+    fn forwarded_record_needs_a_route_from_a_permitted_sender() {
         let permissions = Permissions::draw(&Rng::new(1, 1));
         let history = History::new(&permissions, false);
         let [first, second, third] = GUARDED;
@@ -247,5 +247,10 @@ mod tests {
         assert_eq!(arrives(), [false; 3]);
         forward(first, second);
         assert_eq!(arrives(), [false, false, true]);
+        for user in USERS {
+            let attempt = Attempt { user, ..sent };
+            let may_send = permissions.of(user, first).may_write(now, now);
+            assert_eq!(history.may_arrive(attempt, 2, third), may_send);
+        }
     }
 }
