@@ -34,6 +34,7 @@ fn apply(rule: &Rule) -> Matches {
         ("a]b", "5%".into()),
         ("nil", Value::Null),
         ("long", Value::String("a".repeat(20_000))),
+        ("wide", Value::String("€".repeat(5_000))),
     ] {
         message.application.insert(name.to_owned(), value);
     }
@@ -107,6 +108,7 @@ fn actions_change_a_copy() {
 #[test]
 fn rule_is_limited_in_work_and_in_its_result() {
     assert_eq!(truth(&format!("long LIKE '%{}b'", "a".repeat(100))), None);
+    assert_eq!(truth(&format!("wide LIKE '%{}b'", "€".repeat(100))), Some(false));
     for (times, error) in
         [(2, "the changed properties are too large"), (40, "the rule needs too much work")]
     {
