@@ -112,6 +112,7 @@ impl Monitor {
             own: self.own,
             nodes: answering.len() + silent.len() + 1,
             peers: answering.iter().map(|node| links.health(*node).unwrap_or_default()).collect(),
+            late_peers: silent.iter().filter_map(|node| links.health(*node)).collect(),
             oldest_sync: self.syncs.oldest(),
             usual_sync: self.syncs.usual(),
             has_lost_metadata: self.past.had_metadata && !has_metadata,

@@ -18,6 +18,8 @@ pub(super) struct Signs {
     pub(super) nodes: usize,
     /// The other nodes that answer. The report of an earlier version is empty.
     pub(super) peers: Vec<Arc<pb::NodeHealth>>,
+    /// The last reports of the connected nodes that have left several beats unanswered.
+    pub(super) late_peers: Vec<Arc<pb::NodeHealth>>,
     pub(super) oldest_sync: Duration,
     pub(super) usual_sync: Option<Duration>,
     /// Whether it no longer hears a leader of the metadata group.
@@ -48,7 +50,11 @@ impl Signs {
         if self.has_lost_metadata && (is_cut_off || self.peers.iter().any(|it| it.has_metadata)) {
             return Some(Sickness::NoMetadata);
         }
-        if self.is_majority(|peer| peer.distant.contains(&own) || peer.unreachable.contains(&own)) {
+        // To a very distant node, the others seem silent for a part of each round trip.
+        let connected = self.peers.iter().chain(&self.late_peers);
+        let waiting =
+            connected.filter(|it| it.distant.contains(&own) || it.unreachable.contains(&own));
+        if waiting.count() > self.nodes / 2 {
             return Some(Sickness::Distant);
         }
         let usual = self.usual_sync.unwrap_or_default();

@@ -129,8 +129,26 @@ fn node_that_answers_too_late_for_its_leases_hands_over() {
     cluster.leader_but(PARTITION, 1);
     assert_eq!(sickness(&cluster, 1), Some(Sickness::Distant));
     assert!(!Sickness::Distant.stops_metadata());
+    let slow_links =
+        |cluster: &Cluster| [1, 2, 3].map(|it| cluster.node(it).host().unwrap().has_slow_links());
+    assert_eq!(slow_links(&cluster), [true, false, false]);
     cluster.delay(2, &[3], Duration::from_millis(220));
     cluster.until("it is no worse than the others", |cluster| sickness(cluster, 1).is_none());
+    assert_eq!(slow_links(&cluster), [true; 3]);
+}
+
+#[test]
+fn node_stays_aside_if_its_round_trips_outlast_its_unanswered_beats() {
+    for one_way in [420, 600, 1_000].map(Duration::from_millis) {
+        let mut cluster = cluster(143);
+        cluster.delay(1, &[2, 3], one_way);
+        cluster.pass(Duration::from_secs(8));
+        for _ in 0..40 {
+            assert!(sickness(&cluster, 1).is_some(), "{one_way:?}");
+            cluster.pass(limits::HEALTH_INTERVAL);
+        }
+        cluster.leader_but(PARTITION, 1);
+    }
 }
 
 #[test]
