@@ -170,6 +170,16 @@ fn exclusive_queue_beside_a_hung_disk_blocks_no_publisher_and_is_deleted() {
 
 #[test]
 #[ignore = "long"]
+fn doctor_tells_a_distant_node_from_slow_links_between_all() {
+    for (seed, check) in [(8, "node-sick"), (16, "links-slow")] {
+        let trace = simulate(seed, &["--group", "--faults", "latency", "--trace"]);
+        let findings = trace.lines().find(|line| line.contains("doctor finds")).unwrap();
+        assert!(findings.contains(check), "{findings}");
+    }
+}
+
+#[test]
+#[ignore = "long"]
 fn earlier_release_is_upgraded_under_load_and_faults() {
     reach(4, &["--bulk"], &[Rare::LevelIsRaised]);
 }

@@ -160,13 +160,10 @@ impl Injector {
 
     fn latency(&mut self, sim: &Sim<'_>, episode: Episode) {
         let Some(node) = self.target(50) else { return };
-        let is_widespread = self
-            .world
-            .plan
-            .sickness
-            .is_some_and(|it| it.may_hit_majority && it.episode.at == episode.at);
-        // A widespread sickness makes round trips too long for leader leases.
-        let most_ms = if is_widespread { 600..=900 } else { 20..=400 };
+        let sickness = self.world.plan.sickness.filter(|it| it.episode.at == episode.at);
+        let outlasts_leases =
+            sickness.is_some_and(|it| it.may_hit_majority || self.rng.percent(50));
+        let most_ms = if outlasts_leases { 600..=900 } else { 20..=400 };
         self.network.set_latency(sim, &node.name, Some(self.rng.of(most_ms)));
         self.began(sim, episode, &[Rc::clone(&node)], Undo::Latency(node));
     }
