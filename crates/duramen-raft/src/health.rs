@@ -45,8 +45,6 @@ pub(crate) struct Past {
     /// The recent ticks that were late, and by how much.
     delays: VecDeque<(Instant, Duration)>,
     had_metadata: bool,
-    /// The nodes that answer too late to lead.
-    distant: Vec<NodeId>,
     /// For how many checks a sync has been late, as a time.
     late_for: Duration,
     backlogs: Vec<pb::Backlog>,
@@ -108,6 +106,8 @@ impl Monitor {
         let metadata = groups.get(GroupId::Metadata);
         let has_metadata = metadata.as_ref().is_some_and(|group| group.has_leader());
         self.past.had_metadata |= has_metadata;
+        self.past.delays.retain(|(at, _)| now < *at + limits::HEALTH_MEMORY);
+        let delays: Duration = self.past.delays.iter().map(|(_, delay)| *delay).sum();
         let signs = Signs {
             own: self.own,
             nodes: answering.len() + silent.len() + 1,
@@ -116,14 +116,13 @@ impl Monitor {
             oldest_sync: self.syncs.oldest(),
             usual_sync: self.syncs.usual(),
             has_lost_metadata: self.past.had_metadata && !has_metadata,
+            is_excused: self.past.course.is_excused(delays),
         };
-        self.past.delays.retain(|(at, _)| now < *at + limits::HEALTH_MEMORY);
         let delay_ms =
             self.past.delays.iter().map(|(_, delay)| coarse_ms(*delay)).max().unwrap_or(0);
         links.note_delay(delay_ms);
         let round_trips: Vec<_> = answering.iter().map(|it| (*it, links.round_trip(*it))).collect();
-        self.past.distant =
-            too_distant(&round_trips, signs.nodes, links.patience(), &self.past.distant);
+        let distant = too_distant(&round_trips, signs.nodes);
         self.past.course.observe(signs.symptom(), links.patience() / 2);
         self.stop_if_failed(signs.oldest_sync);
         // This visits each replica that is behind.
@@ -142,7 +141,7 @@ impl Monitor {
             // The followers of a leader that is stuck are not to blame.
             has_metadata: metadata.is_some_and(|it| it.is_led_within(limits::MAJORITY_SILENCE_MAX)),
             unreachable: silent.into_iter().map(NodeId::get).collect(),
-            distant: self.past.distant.iter().copied().map(NodeId::get).collect(),
+            distant: distant.into_iter().map(NodeId::get).collect(),
             backlogs: self.past.backlogs.clone(),
             leaders: leaders as u64,
         }

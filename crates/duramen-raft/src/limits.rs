@@ -187,6 +187,9 @@ pub const SYNC_SLOW_FACTOR: u32 = 4;
 /// Syncs and delays of timers describe a node for this long.
 pub const HEALTH_MEMORY: Duration = Duration::from_secs(4);
 
+/// A node lacks CPU time if the delays of its ticks add up to this within [`HEALTH_MEMORY`].
+pub const BUSY_DELAYS: Duration = Duration::from_secs(1);
+
 /// How long a node refuses leaderships after its sickness.
 pub const RECOVERY: Duration = Duration::from_secs(10);
 

@@ -24,6 +24,8 @@ pub(super) struct Signs {
     pub(super) usual_sync: Option<Duration>,
     /// Whether it no longer hears a leader of the metadata group.
     pub(super) has_lost_metadata: bool,
+    /// Whether a lack of CPU time explains late answers. Stepping aside would only add work then.
+    pub(super) is_excused: bool,
 }
 
 impl Signs {
@@ -52,8 +54,9 @@ impl Signs {
         }
         // To a very distant node, the others seem silent for a part of each round trip.
         let connected = self.peers.iter().chain(&self.late_peers);
-        let waiting =
-            connected.filter(|it| it.distant.contains(&own) || it.unreachable.contains(&own));
+        let waiting = connected.filter(|peer| {
+            peer.unreachable.contains(&own) || (peer.distant.contains(&own) && !self.is_excused)
+        });
         if waiting.count() > self.nodes / 2 {
             return Some(Sickness::Distant);
         }
@@ -68,22 +71,15 @@ impl Signs {
     }
 }
 
-/// Returns the nodes that answer too late to lead, if a majority is much closer together. A lack of
-/// CPU time excuses no node that was too distant `before`.
-pub(super) fn too_distant(
-    round_trips: &[(NodeId, Duration)],
-    nodes: usize,
-    patience: Duration,
-    before: &[NodeId],
-) -> Vec<NodeId> {
+/// Returns the nodes that answer too late to lead, if a majority is much closer together.
+pub(super) fn too_distant(round_trips: &[(NodeId, Duration)], nodes: usize) -> Vec<NodeId> {
     let near = round_trips.iter().filter(|(_, time)| *time < limits::ROUND_TRIP_SLOW / 2);
     if near.count() < nodes / 2 {
         return Vec::new();
     }
     let mut distant = Vec::new();
     for (node, time) in round_trips {
-        let excuse = if before.contains(node) { Duration::ZERO } else { patience };
-        if *time >= limits::ROUND_TRIP_SLOW + excuse {
+        if *time >= limits::ROUND_TRIP_SLOW {
             distant.push(*node);
         }
     }
@@ -133,6 +129,11 @@ impl Course {
         }
     }
 
+    /// Whether the recent delays of its ticks, in sum, explain late answers. They heal no sick node.
+    pub(super) fn is_excused(&self, delays: Duration) -> bool {
+        self.sickness.is_none() && delays >= limits::BUSY_DELAYS
+    }
+
     /// Whether the node is healthy, but should not get its leaderships back yet.
     pub(super) fn is_recovering(&self) -> bool {
         self.healthy_for.is_some_and(|time| time < limits::RECOVERY * (1 << self.relapses))
@@ -141,7 +142,7 @@ impl Course {
 
 #[cfg(test)]
 mod tests {
-    use super::Sickness::{DiskHangs, DiskSlow, NoMetadata, Unreachable};
+    use super::Sickness::{DiskHangs, DiskSlow, Distant, NoMetadata, Unreachable};
     use super::*;
 
     fn among_three(peers: impl IntoIterator<Item = pb::NodeHealth>) -> Signs {
@@ -189,11 +190,16 @@ mod tests {
     }
 
     #[test]
-    fn late_tick_does_not_heal_a_distant_node() {
-        let far = NodeId::new(3);
-        let times = [(NodeId::new(2), Duration::ZERO), (far, Duration::from_millis(440))];
-        assert_eq!(too_distant(&times, 3, Duration::from_secs(1), &[]), []);
-        assert_eq!(too_distant(&times, 3, Duration::from_secs(1), &[far]), [far]);
+    fn lack_of_cpu_time_excuses_late_answers_but_heals_no_node() {
+        let peer = pb::NodeHealth { distant: vec![1], ..Default::default() };
+        for (late_ms, sickness, expected) in
+            [(200, None, Some(Distant)), (2_000, None, None), (2_000, Some(Distant), Some(Distant))]
+        {
+            let course = Course { sickness, ..Course::default() };
+            let is_excused = course.is_excused(Duration::from_millis(late_ms));
+            let signs = Signs { is_excused, ..among_three([peer.clone(), peer.clone()]) };
+            assert_eq!(signs.symptom(), expected, "{late_ms} {sickness:?}");
+        }
     }
 
     #[test]

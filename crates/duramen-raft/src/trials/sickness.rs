@@ -152,6 +152,19 @@ fn node_stays_aside_if_its_round_trips_outlast_its_unanswered_beats() {
 }
 
 #[test]
+fn short_pauses_excuse_no_distant_node() {
+    for paused in [1, 3] {
+        let mut cluster = cluster(144);
+        cluster.delay(1, &[2, 3], Duration::from_millis(450));
+        for _ in 0..4 {
+            cluster.call(paused, |_| tokio::time::advance(Duration::from_millis(90)));
+            cluster.pass(Duration::from_secs(2));
+        }
+        assert!(sickness(&cluster, 1).is_some(), "{paused}");
+    }
+}
+
+#[test]
 fn partition_stays_in_the_distant_site_that_has_its_majority() {
     let mut cluster = Cluster::new(142, 5);
     cluster.form(PARTITION, &[1, 2, 3]);
