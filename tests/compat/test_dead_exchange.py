@@ -116,8 +116,8 @@ def test_mistyped_exchange_changes_nothing(cluster, name, dead):
 def test_mistyped_destination_leaves_no_topic(cluster, name, key):
     for options in "", "--dry-run":
         assert "faild" in error_of(cluster, f"queue create {name} --set {key}=faild {options}")
+        assert "the queue reads this topic" in error_of(cluster, f"queue create {name} --set {key}={name} {options}")
     assert not listed(cluster, name, "topic")
-    assert "the queue reads this topic" in error_of(cluster, f"queue create {name} --set {key}={name}")
 
 
 def test_destination_that_is_too_small_holds_a_delayed_message(node):

@@ -109,9 +109,14 @@ async fn check_settings(
     let policy = spelling::to_stored(change.set.clone(), context.now())
         .and_then(|set| Policy::parse(queue.name(), &set))
         .map_err(|error| CliError::Failed(error.to_string()))?;
-    // Only the real call can judge a route to the topic that is still missing.
-    if [policy.forward, policy.dead_letter_topic].iter().flatten().any(|it| it == queue.name()) {
-        return Ok(());
+    // A node would only say that this topic does not exist.
+    for (key, topic) in [
+        (keys::FORWARD.name(), policy.forward),
+        (keys::DEAD_LETTERS.name(), policy.dead_letter_topic),
+    ] {
+        if topic.as_deref() == Some(queue.name()) {
+            return Err(CliError::Failed(format!("invalid {key}: the queue reads this topic")));
+        }
     }
     let trial = QueueChange { topics: Vec::new(), ..change.clone() }.dry_run();
     match queue.create(trial).await {
