@@ -93,6 +93,8 @@ async fn call(node: &Node, session: &Session, name: &str) -> Result<(), BrokerEr
 
 #[tokio::test]
 async fn calls_with_messages_count_against_quotas_unless_the_listener_counts_them() {
+    // A node runs until the test ends, and fails if its directory is deleted before.
+    let mut nodes = Vec::new();
     for name in ["publish", "produce", "settle", "fetch", "peek", "receive"] {
         let (node, session) = start().await;
         node.broker.log().publish(&node.admin, QUEUE, vec![record(); 2]).await.unwrap();
@@ -111,6 +113,7 @@ async fn calls_with_messages_count_against_quotas_unless_the_listener_counts_the
         let is_throttled =
             matches!(call(&node, &session, name).await, Err(BrokerError::Throttled(_)));
         assert_eq!(is_throttled, name != "settle", "{name}");
+        nodes.push(node);
     }
 }
 
