@@ -29,6 +29,7 @@ use tonic::service::Routes;
 
 pub(crate) use self::changes::Changes;
 pub use self::changes::SeenChanges;
+pub use self::creating::FirstEntry;
 pub use self::error::{GroupOpenError, HostError};
 use self::files::{PARTITIONS, has_replicas};
 pub use self::journal::read_journal;

@@ -63,8 +63,8 @@ pub use group::{GroupStatus, ProposeError, Proposed, RaftGroup, check_entry_byte
 pub use hard_state::{HardStateError, SavedVote, VoteStore};
 pub use health::Copying;
 pub use host::{
-    GroupOpenError, GroupSpec, HostError, LogEnd, OfflineReplica, RaftHost, SeenChanges,
-    read_journal, read_state_machine,
+    FirstEntry, GroupOpenError, GroupSpec, HostError, LogEnd, OfflineReplica, RaftHost,
+    SeenChanges, read_journal, read_state_machine,
 };
 pub use level::ClusterLevel;
 pub use membership::{ChangeError, GroupMembers, ReplicaLag, TransferError};

@@ -1,6 +1,7 @@
 //! Short scenarios on the simulated cluster.
 
 mod deletion;
+mod founding;
 mod frozen;
 mod growth;
 mod moves;

@@ -5,18 +5,20 @@
 //! if two of them do so at the same time. The metadata records a group as formed only after it has
 //! elected a leader. Until then, another replica can still create it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use duramen_metadata::{FormedMark, Partition};
+use duramen_raft::{FirstEntry, GroupId};
 use duramen_types::{NodeId, ReplicaId, Term, TopicPartition};
 use futures::StreamExt as _;
 use tokio::time::Instant;
 
 use super::reconcile::{Placed, mark};
+use crate::error::with_causes;
 use crate::limits;
-use crate::local_node::LocalNode;
 use crate::local_node::open_replica::OpenReplica;
+use crate::local_node::{LocalNode, partition_log};
 
 /// Creates Raft groups, and tracks how long each of them has been ready for creation.
 #[derive(Default)]
@@ -26,9 +28,9 @@ pub(super) struct Initializer {
 
 /// A group that this node creates or leads, but that the metadata does not record as formed yet.
 struct NewGroup {
-    id: TopicPartition,
+    placed: Placed,
     handle: Arc<OpenReplica>,
-    voters: BTreeSet<ReplicaId>,
+    first: FirstEntry,
 }
 
 impl Initializer {
@@ -44,17 +46,16 @@ impl Initializer {
             };
             unformed += 1;
             let Some(handle) = local.replicas.get(placed.id) else { continue };
-            if handle.group.serving_term().is_none() {
-                if !self.is_creator(local, partition, placed) {
-                    continue;
-                }
-                // Two nodes can do this at the same time, if one of them has a full disk or a slow
-                // link.
-                if let Some(first) = partition.replicas.first() {
-                    handle.group.set_first_entry(first.node, placed.topic.created_at);
-                }
+            if handle.group.serving_term().is_none() && !self.is_creator(local, partition, placed) {
+                continue;
             }
-            new.push(NewGroup { id: placed.id, handle, voters: partition.replica_ids() });
+            let Some(preferred) = partition.replicas.first() else { continue };
+            let first = FirstEntry {
+                voters: partition.replica_ids(),
+                leader: preferred.node,
+                append_time: placed.topic.created_at,
+            };
+            new.push(NewGroup { placed: placed.clone(), handle, first });
         }
         // They share their syncs. Too many elections at the same time would delay each other.
         let creating = futures::stream::iter(new.into_iter().map(|group| create(local, group)));
@@ -91,18 +92,45 @@ fn creator(partition: &Partition, is_up: &dyn Fn(NodeId) -> bool) -> Option<Repl
 
 /// Creates a group unless it exists. Returns its mark if it has a leader soon.
 async fn create(local: &LocalNode, new: NewGroup) -> Option<FormedMark> {
-    let NewGroup { id, handle, voters } = new;
+    let NewGroup { placed, handle, first } = new;
+    // Two nodes can do this at the same time, if one of them has a full disk or a slow link.
+    handle.group.set_first_entry(first.leader, first.append_time);
     // A replica that knows the voters has been initialized before, by this node or another one.
     if handle.group.membership().voters.is_empty()
-        && let Err(error) = local.host.initialize(&handle.group, &voters).await
+        && let Err(error) = local.host.initialize(&handle.group, &first.voters).await
     {
         tracing::debug!(group = %handle.group.id(), %error, "the group exists already");
     }
     let mut progress = handle.group.progress();
     let elected = progress.wait_for(|progress| progress.leader_term > Term::ZERO);
-    let elected = tokio::time::timeout(limits::FIRST_LEADER_WAIT, elected).await;
-    let mark = FormedMark { topic: id.topic, partition: id.partition, replica: None };
-    matches!(elected, Ok(Ok(_))).then_some(mark)
+    let has_leader =
+        matches!(tokio::time::timeout(limits::FIRST_LEADER_WAIT, elected).await, Ok(Ok(_)));
+    if has_leader {
+        return Some(FormedMark {
+            topic: placed.id.topic,
+            partition: placed.id.partition,
+            replica: None,
+        });
+    }
+    if handle.group.membership().voters.is_empty()
+        && handle.group.leader_silent_for() >= limits::FIRST_LEADER_WAIT
+    {
+        drop(handle);
+        replace_founder(local, &placed, &first).await;
+    }
+    None
+}
+
+/// A replica that has voted for a founder cannot campaign before it gets the first entry, which names
+/// the voters. The founder may be lost, so this writes that entry. The next pass opens the replica.
+async fn replace_founder(local: &LocalNode, placed: &Placed, first: &FirstEntry) {
+    let group = GroupId::Partition(placed.id);
+    local.replicas.remove(placed.id);
+    local.host.close_group(group).await;
+    let options = partition_log(&placed.topic);
+    if let Err(error) = local.host.write_first_entry(group, placed.replica, options, first).await {
+        tracing::warn!(partition = %placed.id, error = with_causes(&error), "could not found a partition yet");
+    }
 }
 
 #[cfg(test)]

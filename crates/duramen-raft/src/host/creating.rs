@@ -1,16 +1,28 @@
-//! Creates the logs of new replicas.
+//! Creates the logs of new replicas, and their first entry if no leader has sent it.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 
 use duramen_env::Env;
-use duramen_log::{Log, LogIdentity, LogOptions, OpenError};
-use duramen_types::ReplicaId;
+use duramen_log::{FrameKind, Log, LogIdentity, LogOptions, NewFrame, OpenError};
+use duramen_types::{LogIndex, NodeId, ReplicaId, Term, Timestamp};
 
 use super::{GroupOpenError, RaftHost};
-use crate::types::GroupId;
+use crate::types::{GroupId, Membership};
 use crate::version::is_newer;
+use crate::{entry, wire};
+
+/// The entry that founds a partition's group. It is the same whichever replica writes it.
+#[derive(Clone, Debug)]
+pub struct FirstEntry {
+    /// The first voters.
+    pub voters: BTreeSet<ReplicaId>,
+    /// The node that the entry names as its leader.
+    pub leader: NodeId,
+    /// Its append time.
+    pub append_time: Timestamp,
+}
 
 struct NewLog {
     group: GroupId,
@@ -51,6 +63,44 @@ impl RaftHost {
         }));
         let env = self.env.clone();
         self.env.tasks.blocking("replica-create", move || create_all(&env, &logs)).await
+    }
+
+    /// Gives a closed replica the first entry of its group, durably, unless it has an entry.
+    /// [`Self::initialize`] cannot do that once the replica has voted.
+    ///
+    /// # Errors
+    /// The same as [`Self::open_group`].
+    pub async fn write_first_entry(
+        &self,
+        group: GroupId,
+        replica: ReplicaId,
+        options: LogOptions,
+        first: &FirstEntry,
+    ) -> Result<(), GroupOpenError> {
+        let voters: BTreeSet<u64> = first.voters.iter().map(|id| id.get()).collect();
+        let frame = NewFrame {
+            kind: FrameKind::Internal(entry::MEMBERSHIP),
+            term: Term::ZERO,
+            leader: first.leader,
+            index: LogIndex::ZERO,
+            records: 0,
+            append_time: first.append_time,
+            max_timestamp: Timestamp::MIN,
+            payload: wire::encode_membership(&Membership::from(voters)),
+        };
+        let log = self.open_log(group, replica, options).await?;
+        let writing = move || {
+            if log.end_index() == LogIndex::ZERO {
+                log.append(&[frame])?;
+            }
+            log.close()
+        };
+        let written = self.env.tasks.blocking("first-entry", writing).await;
+        written.map_err(|error| GroupOpenError::Io {
+            group,
+            action: "found",
+            source: Box::new(error),
+        })
     }
 }
 

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use duramen_env::panics::lock;
 use duramen_env::{CrashMode, Disk as _, DiskCall, Fault};
-use duramen_types::LogIndex;
+use duramen_types::{LogIndex, NodeId, Timestamp};
 
-use super::cluster::{Cluster, PARTITION, hold_syncs};
+use super::cluster::{Cluster, PARTITION, hold_syncs, options};
 use super::node::replica;
-use crate::RaftGroup;
 use crate::checkpoints;
 use crate::tracker::{Checkpoint, Tracker};
 use crate::types::LogId;
+use crate::{FirstEntry, RaftGroup};
 
 /// The directory of a node's replica of the partition.
 fn dir(cluster: &Cluster, node: u64) -> PathBuf {
@@ -377,5 +377,35 @@ fn group_can_be_founded_after_its_founder_lost_the_first_entry() {
     let founding = found(&mut cluster);
     assert!(cluster.wait(founding));
     cluster.write(5);
+    cluster.check(&[1, 2, 3]);
+}
+
+#[test]
+fn written_first_entry_equals_that_of_the_founder() {
+    let mut cluster = Cluster::new(42, 3);
+    (1..=3).for_each(|node| cluster.place(PARTITION, node, 1));
+    let first = || FirstEntry {
+        voters: (1..=3).map(|node| replica(node, 1)).collect(),
+        leader: NodeId::new(3),
+        append_time: Timestamp::from_millis(1_000),
+    };
+    let write_first_entry = |cluster: &mut Cluster| {
+        cluster.call(2, move |host| async move {
+            host.close_group(PARTITION).await;
+            host.write_first_entry(PARTITION, replica(2, 1), options(), &first()).await.unwrap();
+        });
+        cluster.crash(2, Some(CrashMode::KeepNone));
+        cluster.start(2);
+    };
+    write_first_entry(&mut cluster);
+    assert_eq!(cluster.group(2, PARTITION).replica.log.end_index(), LogIndex::new(1));
+    cluster.call(1, move |host| async move {
+        let group = host.group(PARTITION).unwrap();
+        group.set_first_entry(first().leader, first().append_time);
+        host.initialize(&group, &first().voters).await.unwrap();
+    });
+    cluster.write(5);
+    cluster.check(&[1, 2, 3]);
+    write_first_entry(&mut cluster);
     cluster.check(&[1, 2, 3]);
 }
