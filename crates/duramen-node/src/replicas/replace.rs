@@ -227,7 +227,8 @@ fn next(partition: &Partition, view: &View, is_removed: &dyn Fn(ReplicaId) -> bo
     if members.voters == to {
         return if now.promoting { Step::Finish } else { Step::Nothing };
     }
-    if members.voters != from || now.new.iter().any(|new| !new.formed) {
+    // Until the group is recorded as formed, a replica may derive the first entry from the current ones.
+    if !partition.formed || members.voters != from || now.new.iter().any(|new| !new.formed) {
         return Step::Nothing;
     }
     if let Some(new) = now.new.iter().find(|new| !members.learners.contains(&new.id)) {
@@ -382,6 +383,8 @@ mod tests {
         let changed = change(&[1, 2, 3], &[2, 3, 9]);
         assert_eq!(step(&promoting, &view(&[1, 2, 3], &[9], true)), changed);
         assert_eq!(step(&promoting, &view(&[2, 3, 9], &[], true)), Step::Finish);
+        let founding = Partition { formed: false, ..partition(false) };
+        assert_eq!(step(&founding, &view(&[1, 2, 3], &[], false)), Step::Nothing);
         let mut unformed = partition(false);
         unformed.replacement.as_mut().unwrap().new[0].formed = false;
         assert_eq!(step(&unformed, &view(&[1, 2, 3], &[], false)), Step::Nothing);
