@@ -14,11 +14,12 @@ use duramen_types::{NodeId, ReplicaId, Term, TopicPartition};
 use futures::StreamExt as _;
 use tokio::time::Instant;
 
-use super::reconcile::{Placed, mark};
+use super::reconcile::{Placed, mark, open};
 use crate::error::with_causes;
 use crate::limits;
 use crate::local_node::open_replica::OpenReplica;
 use crate::local_node::{LocalNode, partition_log};
+use crate::services::Services;
 
 /// Creates Raft groups, and tracks how long each of them has been ready for creation.
 #[derive(Default)]
@@ -35,7 +36,12 @@ struct NewGroup {
 
 impl Initializer {
     /// Processes this node's replicas once. Returns whether all of their groups are formed.
-    pub(super) async fn run(&mut self, local: &LocalNode, placed: &[Placed]) -> bool {
+    pub(super) async fn run(
+        &mut self,
+        local: &LocalNode,
+        services: &dyn Services,
+        placed: &[Placed],
+    ) -> bool {
         let find_unformed =
             |id| local.metadata().state().partition(id).filter(|it| !it.formed).cloned();
         let (mut new, mut unformed) = (Vec::new(), 0);
@@ -58,7 +64,8 @@ impl Initializer {
             new.push(NewGroup { placed: placed.clone(), handle, first });
         }
         // They share their syncs. Too many elections at the same time would delay each other.
-        let creating = futures::stream::iter(new.into_iter().map(|group| create(local, group)));
+        let creating =
+            futures::stream::iter(new.into_iter().map(|group| create(local, services, group)));
         let created = creating.buffer_unordered(limits::GROUPS_CREATED_AT_ONCE);
         let marks: Vec<_> = created.filter_map(std::future::ready).collect().await;
         let marked = marks.len();
@@ -66,7 +73,7 @@ impl Initializer {
     }
 
     fn is_creator(&mut self, local: &LocalNode, partition: &Partition, placed: &Placed) -> bool {
-        if !has_majority_of_logs(partition) {
+        if !has_majority_of_logs(partition) || !partition.replica_ids().contains(&placed.replica) {
             return false;
         }
         let since = *self.possible_since.entry(placed.id).or_insert_with(Instant::now);
@@ -91,7 +98,7 @@ fn creator(partition: &Partition, is_up: &dyn Fn(NodeId) -> bool) -> Option<Repl
 }
 
 /// Creates a group unless it exists. Returns its mark if it has a leader soon.
-async fn create(local: &LocalNode, new: NewGroup) -> Option<FormedMark> {
+async fn create(local: &LocalNode, services: &dyn Services, new: NewGroup) -> Option<FormedMark> {
     let NewGroup { placed, handle, first } = new;
     // Two nodes can do this at the same time, if one of them has a full disk or a slow link.
     handle.group.set_first_entry(first.leader, first.append_time);
@@ -117,14 +124,17 @@ async fn create(local: &LocalNode, new: NewGroup) -> Option<FormedMark> {
     {
         drop(handle);
         replace_founder(local, &placed, &first).await;
+        // A founder that is only slow still needs this replica.
+        open(local, services, placed).await;
     }
     None
 }
 
 /// A replica that has voted for a founder cannot campaign before it gets the first entry, which names
-/// the voters. The founder may be lost, so this writes that entry. The next pass opens the replica.
+/// the voters. The founder may be lost, so this writes that entry. It closes the replica.
 async fn replace_founder(local: &LocalNode, placed: &Placed, first: &FirstEntry) {
     let group = GroupId::Partition(placed.id);
+    tracing::info!(partition = %placed.id, "founding a partition, because its first leader is silent");
     local.replicas.remove(placed.id);
     local.host.close_group(group).await;
     let options = partition_log(&placed.topic);

@@ -87,7 +87,7 @@ async fn reconcile(
     let removed = remove_deleted(local, &placed).await;
     let formed = form(local, &placed).await;
     let opened = open_all(local, services, &placed).await;
-    let created = initializer.run(local, &placed).await;
+    let created = initializer.run(local, services, &placed).await;
     let losses = repair::losses(&local.replicas.all().into_iter().collect());
     let repaired = repair::run(local, losses).await;
     *applied = apply_configuration(local, &placed, applied);
@@ -302,7 +302,7 @@ fn is_due(local: &LocalNode, placed: &Placed) -> bool {
     }
 }
 
-async fn open(local: &LocalNode, services: &dyn Services, placed: Placed) -> bool {
+pub(super) async fn open(local: &LocalNode, services: &dyn Services, placed: Placed) -> bool {
     let group = GroupId::Partition(placed.id);
     if local.replicas.get(placed.id).is_some() {
         tracing::warn!(partition = %placed.id, "a replica stopped by itself: opening it again");
