@@ -127,9 +127,13 @@ impl<'a> Session<'a> {
         code: fn(&R::Response) -> i16,
     ) -> Option<R::Response> {
         for _ in 0..ATTEMPTS {
-            if let Some(address) = self.find(to).await {
+            let found = self.find(to).await;
+            self.links.trusted = None;
+            if let Some(address) = found {
                 match self.links.call(&address, request, version).await {
                     Ok(answer) if code(&answer) == 0 => {
+                        // Like a real client, it asks a node that works for the next receiver.
+                        self.links.trusted = Some(address.clone());
                         self.addresses.insert(to, address);
                         return Some(answer);
                     }
@@ -145,7 +149,15 @@ impl<'a> Session<'a> {
                             return None;
                         }
                     }
-                    Err(_) => self.has_lost_request = true,
+                    Err(error) => {
+                        self.world.note(format_args!(
+                            "{} lost call {} to {address}: {error}",
+                            self.id,
+                            R::KEY
+                        ));
+                        self.has_lost_request = true;
+                        self.addresses.retain(|_, it| *it != address);
+                    }
                 }
             }
             tokio::time::sleep(RETRY).await;
