@@ -105,7 +105,8 @@ impl Recover<'_> {
             && verdict.cut.is_none()
             && verdict.damaged.is_empty();
         let torn = self.cut(&mut pieces, &verdict)?;
-        if !clean {
+        // This also writes damaged heads again, which no read of a frame would notice.
+        if !clean || pieces.iter().any(|piece| piece.head_fault) {
             self.make_durable(&pieces, durable_end).map_err(OpenError::io("sync the log"))?;
         }
         Ok(self.finish(pieces, Recovery { clean, torn, ..verdict.into_report() }))

@@ -86,14 +86,17 @@ pub(super) struct Flipped {
 
 impl Flipped {
     /// Returns whether a reader could still encounter the damage.
-    fn is_there(&self) -> bool {
+    fn damage(&self) -> Option<String> {
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
         // A quarantined log has moved, and a trimmed segment no longer exists.
-        let Some(dir) = self.file.parent().filter(|_| disk.exists(&self.file).unwrap_or(true))
-        else {
-            return false;
-        };
-        !verify_dir(&disk, dir, &mut |_| {}).is_ok_and(|report| report.problems.is_empty())
+        if !disk.exists(&self.file).unwrap_or(true) {
+            return None;
+        }
+        match verify_dir(&disk, self.file.parent()?, &mut |_| {}) {
+            Ok(report) if report.problems.is_empty() => None,
+            Ok(report) => Some(format!("{}: {:?}", self.file.display(), report.problems)),
+            Err(error) => Some(format!("{}: {error}", self.file.display())),
+        }
     }
 }
 
@@ -375,10 +378,9 @@ impl World {
         self.is_at_least(Phase::Draining) || self.is_violated()
     }
 
-    /// Returns the file with a flipped bit, if the damage has not been found yet.
-    pub(super) fn unfound_flip(&self) -> Option<PathBuf> {
-        let flipped = self.flipped.borrow();
-        flipped.as_ref().filter(|flipped| flipped.is_there()).map(|flipped| flipped.file.clone())
+    /// Describes the damage of a flipped bit, if it has not been found yet.
+    pub(super) fn unfound_flip(&self) -> Option<String> {
+        self.flipped.borrow().as_ref()?.damage()
     }
 
     /// Waits until the run has reached a phase or a guarantee was violated.

@@ -458,6 +458,20 @@ fn truncation_keeps_committed_frames_if_the_index_and_the_first_header_are_damag
 }
 
 #[test]
+fn damaged_heads_are_written_again_after_a_clean_close() {
+    let world = World::new(1);
+    closed_log(&world);
+    for name in world.segment_names() {
+        world.sim.corrupt(&world.path(&name), 94, Corruption::FlipBit(4)).unwrap();
+    }
+    let (log, recovery) = world.open();
+    assert!(recovery.clean && recovery.damaged.is_empty(), "{recovery:?}");
+    assert_eq!(all(&log).len(), 40);
+    log.close().unwrap();
+    assert_eq!(verify_dir(&world.disk, &world.dir, &mut |_| {}).unwrap().problems, []);
+}
+
+#[test]
 fn damaged_head_of_a_partly_trimmed_first_segment_loses_nothing_at_later_opens() {
     let world = World::new(1);
     let log = world.create();

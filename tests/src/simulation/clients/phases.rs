@@ -220,8 +220,8 @@ async fn converge(world: &World, client: &Client) {
 /// Describes the groups whose replicas are missing or have different ends.
 async fn differing(world: &World, client: &Client) -> Vec<String> {
     let mut differing = Vec::new();
-    if let Some(file) = world.unfound_flip() {
-        differing.push(format!("the flipped bit in {} was not detected", file.display()));
+    if let Some(damage) = world.unfound_flip() {
+        differing.push(format!("a flipped bit was not detected in {damage}"));
     }
     let members = (1..=world.members.get()).map(NodeId::new).collect();
     let mut groups = vec![(METADATA.to_owned(), members)];
