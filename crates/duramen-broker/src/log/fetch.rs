@@ -446,7 +446,7 @@ impl Reader {
     pub(crate) fn lease(&self) -> Result<Duration, BrokerError> {
         let lease = match self.role {
             Role::Leader | Role::Referring(_) => self.group().read_lease(),
-            Role::Follower => rack::follower_lease(self.group()),
+            Role::Follower => rack::follower_lease(&self.local, self.group()),
         };
         match lease {
             // This replica could also serve in a later term, but the caller's leader epoch would be

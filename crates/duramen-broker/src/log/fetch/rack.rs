@@ -9,7 +9,7 @@ use std::time::Duration;
 use duramen_boxed::boxed;
 use duramen_metadata::Node;
 use duramen_node::is_caught_up;
-use duramen_raft::RaftGroup;
+use duramen_raft::{DiskRoom, RaftGroup};
 use duramen_types::{FeatureLevel, NodeId, Term};
 
 use super::{PartitionName, Reader};
@@ -54,7 +54,7 @@ impl Log {
             return Ok(reader);
         }
         if let Some(handle) = local.replicas.get(found.id)
-            && let Some((term, _)) = follower_lease(&handle.group)
+            && let Some((term, _)) = follower_lease(local, &handle.group)
         {
             found.check_complete()?;
             return Ok(Reader {
@@ -88,7 +88,11 @@ fn follower_in(
     let (replication, replicas) =
         (group.replication()?, &found.topic.partition(found.id.partition)?.replicas);
     let usable = replicas.iter().filter(|it| {
-        replication.get(&it.id).is_some_and(is_caught_up) && local.host.is_node_up(it.node)
+        // In a quiet partition, a follower that stores nothing lacks few entries for a long time.
+        replication.get(&it.id).is_some_and(is_caught_up)
+            && local.host.is_node_up(it.node)
+            && local.host.has_room(it.node)
+            && local.host.sickness(it.node).is_none()
     });
     usable
         .filter_map(|it| local.metadata().state().node(it.node).cloned())
@@ -96,7 +100,10 @@ fn follower_in(
 }
 
 /// Returns the term in which a follower may serve reads, and for how long.
-pub(super) fn follower_lease(group: &RaftGroup) -> Option<(Term, Duration)> {
+pub(super) fn follower_lease(local: &ServingNode, group: &RaftGroup) -> Option<(Term, Duration)> {
+    if local.host.disk_room() == DiskRoom::Exhausted {
+        return None;
+    }
     let (status, left) =
         (group.status(), limits::LEADER_SILENCE.saturating_sub(group.leader_silent_for()));
     let lag = group.leader_commit_end().distance_from(group.progress().borrow().applied_end);
