@@ -119,7 +119,7 @@ pub fn run(case: Case) -> Result<Figures, SimError> {
 }
 
 /// Fills a disk until only this many bytes are free.
-pub(crate) fn limit(disk: &SimDisk, free_bytes: u64) {
+pub fn limit(disk: &SimDisk, free_bytes: u64) {
     let all = 1 << 40;
     disk.set_capacity(Some(all));
     let free = disk.free_bytes(Path::new("/")).unwrap_or(all);

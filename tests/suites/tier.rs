@@ -28,6 +28,7 @@
 
 mod deletions;
 mod epochs;
+mod exhausted;
 pub(crate) mod harness;
 mod kafka;
 mod leaders;

@@ -1,5 +1,6 @@
 //! Removes the records that the settings of their topics no longer keep.
 
+mod alone;
 mod compaction;
 mod restoring;
 mod tiered;
@@ -7,6 +8,7 @@ mod trim;
 
 use std::sync::Arc;
 
+pub(crate) use self::alone::describe_tier;
 use crate::access::serving_node::ServingNode;
 use crate::queues::Queues;
 

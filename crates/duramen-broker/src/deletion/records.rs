@@ -22,6 +22,8 @@ pub(crate) struct Trim {
     pub(crate) uploaded_end: Offset,
     /// The first index that retention keeps. Queues may need earlier ones.
     pub(crate) bound: LogIndex,
+    /// The part of the bound that the total retention allows, even if the tier is empty.
+    pub(crate) total_bound: LogIndex,
 }
 
 impl Trim {
@@ -33,9 +35,14 @@ impl Trim {
 
     /// Returns the bound, with the bytes that are still stored before it.
     pub(crate) fn target(&self) -> TrimTarget {
+        self.target_at(self.bound)
+    }
+
+    /// Like [`Self::target`], for a shorter trim.
+    pub(crate) fn target_at(&self, index: LogIndex) -> TrimTarget {
         let segments = self.handle.group.segments();
-        let before = segments.iter().filter(|it| it.sealed && it.last_index < self.bound);
-        TrimTarget { index: self.bound, bytes: before.map(|it| it.bytes).sum() }
+        let before = segments.iter().filter(|it| it.sealed && it.last_index < index);
+        TrimTarget { index, bytes: before.map(|it| it.bytes).sum() }
     }
 }
 

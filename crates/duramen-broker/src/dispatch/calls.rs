@@ -8,7 +8,7 @@ use crate::access::authorize::Caller;
 use crate::error::BrokerError;
 use crate::features::Features;
 use crate::forward::format::{self, Answer, Failure, LeaderCall, PeerCall};
-use crate::limits;
+use crate::{limits, retention};
 
 impl Dispatch {
     /// Answers the encoded call of another node.
@@ -46,6 +46,7 @@ impl Dispatch {
             }
             PeerCall::Store => Ok(Answer::Store(features.tier.store_state())),
             PeerCall::Object(key) => Ok(Answer::Object(features.tier.presence(local, &key).await)),
+            PeerCall::Tier(id) => Ok(Answer::Tier(retention::describe_tier(local, id).await?)),
             PeerCall::Grpc(origin, question) => {
                 features.peers.answer_grpc(Caller::from(*origin), question).await
             }

@@ -51,6 +51,8 @@ pub(crate) enum PeerCall {
     Object(String),
     /// Asks how the clients of the called node use some queues. Needs feature level 14.
     Activity(Vec<QueueId>),
+    /// Asks a partition's leader what its tier holds. Needs feature level 14.
+    Tier(TopicPartition),
 }
 
 /// A call for a queue in memory. The calling node has authorized it.
@@ -122,6 +124,17 @@ pub(crate) enum Answer {
     Store(StoreState),
     Object(Presence),
     Activity(Vec<Activity>),
+    Tier(LeaderTier),
+}
+
+/// The tier of a partition, as its leader knows it.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct LeaderTier {
+    /// How often the tier was switched off.
+    pub(crate) generation: u32,
+    pub(crate) uploaded_end: Offset,
+    /// The first offset that stays on the leader's disk after the committed trims.
+    pub(crate) local_start: Offset,
 }
 
 /// Whether a node's store has an uploaded object.
@@ -374,6 +387,9 @@ mod tests {
         check::<PeerCall>(&[11, 1, b'k'], "Object");
         check::<Answer>(&[14, 0], "Found");
         check::<Answer>(&[14, 1], "Lost");
+        check::<PeerCall>(&[13; 18], "Tier");
+        let tier = "generation: 1, uploaded_end: Offset(2), local_start: Offset(3)";
+        check::<Answer>(&[16, 1, 2, 3], tier);
         check::<Failure>(&[16, 1, b'x'], "Tier");
         assert_eq!(encode(&Failure::Tier("x".into()).at_level(FeatureLevel::THIRTEEN))[..], [0, 0]);
     }

@@ -143,6 +143,7 @@ pub(crate) async fn send(
         | PeerCall::Relay(..)
         | PeerCall::Store
         | PeerCall::Object(_)
+        | PeerCall::Tier(_)
         | PeerCall::CleanOffset(..) => Duration::ZERO,
     };
     match forward(local, node, format::encode(&call), wait).await {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use duramen_log::SegmentInfo;
 use duramen_metadata::Topic;
 use duramen_node::OpenReplica;
-use duramen_types::{Offset, TopicPartition};
+use duramen_types::{LogIndex, Offset, TopicPartition};
 
 use crate::access::serving_node::ServingNode;
 use crate::deletion::Trim;
@@ -37,5 +37,6 @@ pub(super) fn plan(topic: &Topic, id: TopicPartition, handle: Arc<OpenReplica>) 
         it.sealed && it.end_offset <= uploaded_end && it.last_index.get() < kept
     };
     let bound = segments.iter().take_while(is_free).last()?.last_index.next();
-    Some(Trim { id, handle, config: topic.config(), tier, term, uploaded_end, bound })
+    let config = topic.config();
+    Some(Trim { id, handle, config, tier, term, uploaded_end, bound, total_bound: LogIndex::ZERO })
 }

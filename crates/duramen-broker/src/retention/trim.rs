@@ -1,7 +1,6 @@
 //! Retention. The leader of each partition decides what is deleted, and proposes it as a command,
 //! so that all replicas have the same log start. Only a replica whose disk is exhausted deletes old
-//! segments on its own, because the command may be behind records that it cannot store. Both kinds
-//! of trims are confirmed first (`deletion`).
+//! segments on its own (`alone`). Both kinds of trims are confirmed first (`deletion`).
 //!
 //! Age counts from the append time, not from the records' own timestamps, so old data can be
 //! loaded. Retention by time pauses while this node's clock may be wrong.
@@ -16,22 +15,18 @@ use duramen_env::rare::Rare;
 use duramen_log::SegmentInfo;
 use duramen_metadata::TierConfig;
 use duramen_node::{OpenReplica, Scan, with_causes};
-use duramen_queue::Ledgers;
 use duramen_raft::{DiskRoom, Expiry, Hold, ProposeError, QueueTrim, TrimTarget};
-use duramen_types::{LogIndex, MetadataIndex, Offset, Term, TopicPartition};
+use duramen_types::{LogIndex, Offset, Term, TopicPartition};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::time::Instant;
 
-use super::{restoring, tiered};
+use super::{alone, restoring, tiered};
 use crate::access::serving_node::ServingNode;
 use crate::deletion::{Confirmed, Deletion as _, Trim, confirm};
 use crate::error::BrokerError;
 use crate::queues::Queues;
-use crate::queues::carry::{
-    CarryError, LedQueues, holds_switch_off, may_copy, queues_of, uncopied_end,
-};
-use crate::queues::next_starts::kept_in_tier;
+use crate::queues::carry::{CarryError, LedQueues, holds_switch_off, may_copy, uncopied_end};
 use crate::queues::shared::ReplicaQueues;
 use crate::{limits, metrics};
 
@@ -144,38 +139,20 @@ fn plan(local: &ServingNode, id: TopicPartition, handle: Arc<OpenReplica>) -> Op
     }
     let deleted = deleted_target(&group.segments(), first_offset);
     let targets = group.trim_target(expiry, config.retention_bytes).into_iter().chain(deleted);
-    let mut bound = targets.map(|target| target.index).max();
+    let total = targets.map(|target| target.index).max();
+    let mut bound = total;
     let uploaded_end = tier.map_or(Offset::ZERO, |_| group.uploaded_end());
     if let Some(tier) = tier {
         let target = group.local_trim_target(local_expiry, tier.local_retention_bytes);
-        bound = tiered::bound(group, bound, target.map(|it| it.index), first_offset, uploaded_end);
+        bound = tiered::bound(group, total, target.map(|it| it.index), first_offset, uploaded_end);
     } else if holds_switch_off(local, id, group).is_some() {
         // A gap after the objects would hide them from backups.
-        bound = tiered::bound(group, bound, None, first_offset, group.uploaded_end());
+        bound = tiered::bound(group, total, None, first_offset, group.uploaded_end());
     }
     let bound = bound.or(group.is_ahead_of_time().then_some(LogIndex::ZERO))?;
-    let trim = Trim { id, handle, config, tier, term, uploaded_end, bound };
-    (local_trim(local, &trim).is_some() || replicated_trim(local, &trim).is_some()).then_some(trim)
-}
-
-/// Returns how far a replica with an exhausted disk trims on its own: as far as it is certain that
-/// no queue needs the segments.
-fn local_trim(local: &ServingNode, trim: &Trim) -> Option<QueueTrim> {
-    if local.host.disk_room() != DiskRoom::Exhausted {
-        return None;
-    }
-    let group = &trim.handle.group;
-    let from = uncopied_end(local, trim.uploaded_end);
-    let hold = Hold { bytes: u64::MAX, may_copy: false, backlog_from: from, open_from: from };
-    let read = || {
-        let limited = group.limit_trim(trim.target(), hold);
-        (limited, group.with_ledgers(Ledgers::metadata_index))
-    };
-    // The entries that ended the last open messages of a segment could still be truncated.
-    let without_ledgers = || Some(read()).filter(|(_, known)| *known == MetadataIndex::ZERO);
-    let (limited, known) = group.if_all_applied(read).or_else(without_ledgers)?;
-    let has_all_ledgers = queues_of(local, trim.id).iter().all(|it| it.0.get() <= known.get());
-    has_all_ledgers.then_some(limited?)
+    let total_bound = total.unwrap_or(LogIndex::ZERO).min(bound);
+    let trim = Trim { id, handle, config, tier, term, uploaded_end, bound, total_bound };
+    (alone::is_due(local, &trim) || replicated_trim(local, &trim).is_some()).then_some(trim)
 }
 
 /// Returns the new log start that this replica should propose, if it has led since the plan.
@@ -226,21 +203,12 @@ async fn execute(
     local: &Arc<ServingNode>,
     trim: &Confirmed<Trim>,
 ) -> Result<(), TrimError> {
+    alone::execute(local, trim).await;
     if trim.has_lost_uploads() {
         return Ok(());
     }
     let id = trim.id;
     let group = &trim.handle.group;
-    if let Some(QueueTrim { target, carry }) = local_trim(local, trim) {
-        tracing::info!(partition = %id, bytes = target.bytes, "trimming the log of this replica");
-        Rare::ReplicaTrimsAlone.reach();
-        if let Some(term) = group.serving_term() {
-            // This cannot be taken back, even if the replicated trim is abandoned.
-            let starts = ReplicaQueues::of(&trim.handle).next_starts(term);
-            starts.note_committed(carry.start_offset, kept_in_tier(group, trim.tier));
-        }
-        trim.apply_locally(target);
-    }
     let _alone = ReplicaQueues::of(&trim.handle).deleting.lock().await;
     let Some((QueueTrim { target, carry }, term)) = replicated_trim(local, trim) else {
         return Ok(());
