@@ -12,13 +12,14 @@ use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{Request, Response, Uri};
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{Builder, SendRequest};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tonic::body::Body;
 use tower_service::Service;
 
 use crate::filtered::Filter as _;
+use crate::keepalive::PingTimer;
 use crate::limits;
 use crate::tls_error::FirstResponse;
 
@@ -162,8 +163,9 @@ impl Shared {
             let stream = self.env.net.connect(&self.address).await.map_err(|source| {
                 ChannelError::Connect { address: Arc::clone(&self.address), source }
             })?;
+            let (timer, stream) = PingTimer::watch(stream);
             let handshake = Builder::new(TokioExecutor::new())
-                .timer(TokioTimer::new())
+                .timer(timer)
                 .max_frame_size(limits::FRAME_BYTES_MAX)
                 .initial_stream_window_size(limits::STREAM_WINDOW_BYTES)
                 .initial_connection_window_size(limits::CONNECTION_WINDOW_BYTES)

@@ -16,6 +16,9 @@ pub(crate) trait Filter: Send + Unpin + Sized + 'static {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>>;
 
+    /// Sees the result of each write.
+    fn note_write(&mut self, _written: &Poll<io::Result<usize>>) {}
+
     /// Fails if the connection must no longer be used.
     fn check(&self) -> io::Result<()> {
         Ok(())
@@ -49,7 +52,9 @@ impl<F: Filter> AsyncWrite for Filtered<F> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         self.filter.check()?;
-        Pin::new(&mut self.inner).poll_write(context, bytes)
+        let written = Pin::new(&mut self.inner).poll_write(context, bytes);
+        self.filter.note_write(&written);
+        written
     }
 
     fn poll_write_vectored(
@@ -58,7 +63,9 @@ impl<F: Filter> AsyncWrite for Filtered<F> {
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         self.filter.check()?;
-        Pin::new(&mut self.inner).poll_write_vectored(context, slices)
+        let written = Pin::new(&mut self.inner).poll_write_vectored(context, slices);
+        self.filter.note_write(&written);
+        written
     }
 
     fn is_write_vectored(&self) -> bool {

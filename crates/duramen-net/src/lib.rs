@@ -19,6 +19,7 @@ pub mod http1;
 pub mod http_client;
 #[cfg(feature = "server")]
 mod incoming;
+mod keepalive;
 pub mod limits;
 #[cfg(feature = "server")]
 mod log_limit;

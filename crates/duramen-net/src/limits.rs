@@ -28,7 +28,8 @@ pub const HEADER_BYTES_MAX: u32 = 16 << 10;
 /// A connection with open calls sends a ping after this long without data from the other side.
 pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Maximum time to answer a ping. A busy process answers late, a frozen one never.
+/// Maximum time to answer a ping, unless the connection carries bytes meanwhile. A busy process answers
+/// late, a frozen one never.
 pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Maximum time to establish a connection, including the HTTP/2 handshake. Allows for one lost

@@ -10,7 +10,7 @@ use futures::future::Either;
 use http::{Request, Response};
 use hyper::body::Incoming as RequestBody;
 use hyper::server::conn::http2::Builder;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use tokio::sync::watch;
 use tonic::Status;
 use tonic::body::Body;
@@ -19,6 +19,7 @@ use tower_service::Service as _;
 
 use crate::acceptor::{Acceptor, Alpn};
 use crate::incoming::{Accepted, Admission, Admitted, Incoming};
+use crate::keepalive::PingTimer;
 use crate::limits;
 use crate::memory::{Account, ClientMemory};
 use crate::places::Place;
@@ -129,8 +130,9 @@ async fn serve_connection(
     let account = calls.account.clone();
     // Another node forwards the calls of all its clients, and cancels many of them at once.
     let node_streams = account.is_none().then_some(limits::NODE_STREAMS);
+    let (timer, accepted) = PingTimer::watch(accepted);
     let connection = Builder::new(calls.clone())
-        .timer(TokioTimer::new())
+        .timer(timer)
         .max_frame_size(window.frame)
         .initial_stream_window_size(window.stream)
         .initial_connection_window_size(window.connection)

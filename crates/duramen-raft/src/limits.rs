@@ -118,9 +118,18 @@ pub const APPEND_ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The same while its disk is short of space. Such appends must leave the link to those that free some.
 pub const APPEND_ANSWER_TIMEOUT_FULL: Duration = Duration::from_secs(2);
 
-/// A link with requests in flight is reopened if nothing arrives on it for this long.
+/// How often the receiver of a link for entries sends an empty frame. The sender then needs no ping,
+/// which would wait behind the entries in the network.
+pub const EMPTY_FRAME_INTERVAL: Duration = Duration::from_secs(1);
+const _: () =
+    assert!(EMPTY_FRAME_INTERVAL.as_secs() < duramen_net::limits::KEEPALIVE_INTERVAL.as_secs());
+
+/// A link with requests in flight is reopened if no answer arrives on it for this long.
 pub const LINK_STALL_TIMEOUT: Duration = Duration::from_secs(15);
 const _: () = assert!(LINK_STALL_TIMEOUT.as_secs() > APPEND_ANSWER_TIMEOUT.as_secs());
+
+/// That time doubles with each such reopening in a row, up to this.
+pub const LINK_STALL_TIMEOUT_LONGEST: Duration = Duration::from_secs(480);
 
 /// Bytes of unanswered requests on one link, and so the memory that they take on each side.
 /// Catching up may use half of it.

@@ -115,6 +115,15 @@ impl Tapped {
         let mut part =
             ReadBuf::new(buffer.initialize_unfilled_to(buffer.remaining().min(TURN_BYTES)));
         ready!(Pin::new(&mut self.inner).poll_read(context, &mut part))?;
+        // turmoil returns one write at a time. Like TCP, a turn carries all that has gathered.
+        while part.remaining() > 0 {
+            let before = part.filled().len();
+            // The next read reports the end or the error again.
+            drop(Pin::new(&mut self.inner).poll_read(context, &mut part));
+            if part.filled().len() == before {
+                break;
+            }
+        }
         let bytes = part.filled().len();
         buffer.advance(bytes);
         let now = turmoil::sim_elapsed().unwrap_or_default();

@@ -53,6 +53,9 @@ pub(super) async fn serve(
     {
         condition.mark_changed();
     }
+    let is_bulk = condition.is_none();
+    let mut empty_frames = tokio::time::interval(limits::EMPTY_FRAME_INTERVAL);
+    empty_frames.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         let may_park = parked.len() + heartbeats.len() < limits::LINK_APPENDS_PARKED_MAX;
         tokio::select! {
@@ -96,6 +99,8 @@ pub(super) async fn serve(
                 Ok(Some(pb::PeerFrame { frame: None })) => {}
                 Ok(None) | Err(_) => return,
             },
+            // If the queue is full, the sender hears enough.
+            _ = empty_frames.tick(), if is_bulk => drop(out.try_send(Ok(pb::PeerFrame::default()))),
         }
     }
 }

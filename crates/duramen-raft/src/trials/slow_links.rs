@@ -74,6 +74,29 @@ fn new_leader_finds_the_end_of_a_follower_without_sending_what_it_has() {
 }
 
 #[test]
+fn entry_that_takes_longer_than_a_ping_may_wait_is_sent_once() {
+    let mut cluster = Cluster::of_three(126);
+    cluster.settle(PARTITION, &[1, 2, 3]);
+    let sent = |cluster: &Cluster| cluster.node(1).gate.written(&address(3));
+    let before = sent(&cluster);
+    cluster.node(1).gate.set_route(address(3), Route::Slow { bytes_per_ms: 10 });
+    write(&mut cluster, 1, PARTITION, 1);
+    cluster.until("the entry has arrived", |cluster| has_caught_up(cluster, PARTITION));
+    assert!(sent(&cluster) - before < 150_000, "{}", sent(&cluster) - before);
+}
+
+#[test]
+fn entry_that_takes_longer_than_a_link_may_stall_arrives_in_the_end() {
+    let mut cluster = Cluster::of_three(127);
+    cluster.settle(PARTITION, &[1, 2, 3]);
+    cluster.node(1).gate.set_route(address(3), Route::Slow { bytes_per_ms: 5 });
+    write(&mut cluster, 1, PARTITION, 1);
+    cluster.pass(crate::limits::LINK_STALL_TIMEOUT);
+    assert!(!has_caught_up(&cluster, PARTITION));
+    cluster.until("the entry has arrived", |cluster| has_caught_up(cluster, PARTITION));
+}
+
+#[test]
 fn follower_at_half_the_written_rate_does_not_stop_retention() {
     let mut cluster = Cluster::of_three(122);
     cluster.node(1).gate.set_route(address(3), Route::Slow { bytes_per_ms: 500 });

@@ -16,11 +16,20 @@ use super::{Outgoing, Shared};
 use crate::limits;
 use crate::network::handshake::LINK_PATH;
 
+const STALLED: &str = "the link made no progress";
+
 pub(super) async fn run(shared: Arc<Shared>, queue: mpsc::Receiver<Outgoing>) {
     let queue = Arc::new(tokio::sync::Mutex::new(queue));
     let mut wait = limits::LINK_RETRY_MIN;
+    let mut patience = limits::LINK_STALL_TIMEOUT;
     loop {
-        let reason = connect_and_pump(&shared, &queue).await;
+        let reason = connect_and_pump(&shared, &queue, patience).await;
+        // A request may just need longer. Otherwise, it would be repeated forever.
+        patience = if reason == STALLED {
+            (patience * 2).min(limits::LINK_STALL_TIMEOUT_LONGEST)
+        } else {
+            limits::LINK_STALL_TIMEOUT
+        };
         let was_up = {
             let mut down_since = lock(&shared.down_since);
             let was_up = shared.up.swap(false, Ordering::Relaxed);
@@ -56,7 +65,7 @@ pub(super) async fn run(shared: Arc<Shared>, queue: mpsc::Receiver<Outgoing>) {
 type Queue = Arc<tokio::sync::Mutex<mpsc::Receiver<Outgoing>>>;
 
 /// Opens the link and handles its messages until it is lost. Returns the reason.
-async fn connect_and_pump(shared: &Arc<Shared>, queue: &Queue) -> String {
+async fn connect_and_pump(shared: &Arc<Shared>, queue: &Queue, patience: Duration) -> String {
     // Ends `outgoing` together with this connection, even if it stays open for longer, because the
     // next connection needs the queue.
     let (_alive, ended) = oneshot::channel();
@@ -84,11 +93,15 @@ async fn connect_and_pump(shared: &Arc<Shared>, queue: &Queue) -> String {
     shared.window.connected(started.elapsed());
     shared.up.store(true, Ordering::Relaxed);
     shared.connected.notify_waiters();
-    pump(shared, incoming).await
+    pump(shared, incoming, patience).await
 }
 
 /// Handles the responses on an open link until it is lost. Returns the reason.
-async fn pump(shared: &Shared, mut incoming: Messages<pb::PeerFrame>) -> String {
+async fn pump(
+    shared: &Shared,
+    mut incoming: Messages<pb::PeerFrame>,
+    patience: Duration,
+) -> String {
     let mut checks = tokio::time::interval(limits::STREAM_CHECK_INTERVAL);
     checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut stalled_for = Duration::ZERO;
@@ -109,9 +122,9 @@ async fn pump(shared: &Shared, mut incoming: Messages<pb::PeerFrame>) -> String 
                     stalled_for += checks.period();
                 }
                 let transfer = limits::transfer_time(shared.window.unanswered() as u64);
-                if stalled_for > limits::LINK_STALL_TIMEOUT + transfer {
+                if stalled_for > patience + transfer {
                     tracing::warn!(node = shared.to.get(), "a node takes no entries: reconnecting");
-                    return "the link made no progress".to_owned();
+                    return STALLED.to_owned();
                 }
             }
         }
