@@ -26,7 +26,8 @@ struct Known {
     /// The cluster's time when this node's monotonic clock started, as of the last comparison in
     /// which a majority agreed.
     origin: Option<Timestamp>,
-    /// Like `origin`, but according to the clock that was furthest ahead in any comparison.
+    /// Like `origin`, but according to the latest median of any comparison. The median of two clocks is
+    /// the later one, so one wrong clock never makes this too early.
     latest_origin: Option<Timestamp>,
     /// Whether a majority agrees, and this node's clock is part of it.
     is_confirmed: bool,
@@ -132,7 +133,7 @@ impl ClusterTime {
     /// Returns the append time of the entry after one with the time `last`.
     ///
     /// Append times normally do not decrease. If `may_decrease` is set, a time far in the future is
-    /// corrected once the cluster's time is known. Until then, the clock that is furthest ahead is
+    /// corrected once the cluster's time is known. Until then, the latest median so far is
     /// used: a late append time only delays retention, but an early one deletes records too soon.
     #[must_use]
     pub fn append_time(&self, last: Timestamp, may_decrease: bool) -> Timestamp {
@@ -185,7 +186,7 @@ impl ClusterTime {
         } else if agreeing < clocks.len() && known.disputed_at.is_none() {
             known.disputed_at = Some(self.clock.monotonic());
         }
-        known.latest_origin = known.latest_origin.max(sorted.last().copied());
+        known.latest_origin = known.latest_origin.max(Some(median));
         known.is_confirmed = state == ClockState::Right;
         Clocks { state, ahead_ms }
     }
@@ -284,6 +285,14 @@ mod tests {
         );
         assert_eq!(time.append_time(at(2_000), true), at(2_000));
         assert_eq!(time.append_time(at(-2_000), true), at(0));
+    }
+
+    #[test]
+    fn clock_that_two_others_contradict_is_not_followed_before_a_majority_agrees() {
+        let (_, time) = node(0);
+        assert_eq!(compare(&time, &[0, DAY], 4).state, ClockState::Unknown);
+        let now = Timestamp::from_millis(TIME);
+        assert_eq!(time.append_time(now, true), now);
     }
 
     #[test]

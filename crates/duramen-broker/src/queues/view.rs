@@ -67,7 +67,7 @@ impl View {
         let (time, reached) = match cluster.confirmed() {
             Some(_) => (time, time.min(own)),
             None if cluster.is_known() => (time, time),
-            // This follows the clock that is furthest ahead, so no delay becomes too short.
+            // This follows the later of two clocks, so no delay becomes too short.
             None => (self.group.next_append_time(), Timestamp::MIN),
         };
         Now { monotonic: self.started.elapsed(), time, reached }
