@@ -340,7 +340,7 @@ impl<T: Ord + Copy> Remembered<T> {
     }
 
     /// Returns the members in insertion order.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = T> {
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = T> {
         self.order.iter().copied()
     }
 }

@@ -17,6 +17,8 @@ use crate::limits;
 struct Sweeper {
     /// The topics at the last listing or later; `None` if this leader has not listed the markers.
     topics: Option<BTreeSet<TopicId>>,
+    /// Reveals a topic that was created and deleted between two steps.
+    last_deleted: Option<TopicId>,
     /// When a topic may have disappeared. Its first upload may still write a marker.
     relist_since: Option<Instant>,
     /// The deleted topics, and since when each one waits for its next pass.
@@ -41,13 +43,16 @@ pub(super) async fn run(bucket: &Bucket, local: &ServingNode) {
 impl Sweeper {
     async fn step(&mut self, bucket: &Bucket, local: &ServingNode) -> Result<(), BrokerError> {
         let topics: BTreeSet<TopicId> = local.metadata().state().topics().map(|it| it.id).collect();
-        let may_have_lost = self.topics.as_ref().is_none_or(|known| !known.is_subset(&topics));
+        let last_deleted = local.metadata().state().last_deleted_topic();
+        let may_have_lost = last_deleted != self.last_deleted
+            || self.topics.as_ref().is_none_or(|known| !known.is_subset(&topics));
         let is_late = self.relist_since.is_some_and(|at| at.elapsed() >= bucket.deletion_delay());
         if may_have_lost || is_late {
             self.find(bucket, local, &topics).await?;
             self.relist_since = may_have_lost.then(Instant::now);
         }
         self.topics = Some(topics);
+        self.last_deleted = last_deleted;
         let due: Vec<TopicId> = self
             .deleted
             .iter()

@@ -138,6 +138,12 @@ impl State {
         self.deleted.contains(&id)
     }
 
+    /// Returns the topic that was deleted last.
+    #[must_use]
+    pub fn last_deleted_topic(&self) -> Option<TopicId> {
+        self.deleted.iter().next_back()
+    }
+
     /// Whether a replica was replaced or cancelled, so that its files can be deleted. Only the last
     /// [`crate::REMOVED_REPLICAS_MAX`] removed replicas are known.
     #[must_use]
