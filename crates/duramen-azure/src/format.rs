@@ -5,13 +5,10 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use duramen_auth::Digest;
 use duramen_broker::Receipt;
-use duramen_net::xml::{escape, is_xml};
+use duramen_net::xml::{Element, escape, is_xml};
 use duramen_types::Timestamp;
 use http::{HeaderName, HeaderValue, Response, StatusCode};
 use jiff::fmt::rfc2822::{DateTimeParser, DateTimePrinter};
-use quick_xml::Reader;
-use quick_xml::escape::resolve_xml_entity;
-use quick_xml::events::Event;
 
 use crate::error::{Code, Failure};
 use crate::limits;
@@ -103,27 +100,10 @@ pub(crate) fn message_text(body: &[u8]) -> Result<String, Failure> {
 }
 
 fn read_text(body: &[u8]) -> Option<String> {
-    let mut reader = Reader::from_str(str::from_utf8(body).ok()?);
-    reader.config_mut().expand_empty_elements = true;
-    // The number of start and end tags so far.
-    let (mut tags, mut text) = (0, String::new());
-    loop {
-        match (tags, reader.read_event().ok()?) {
-            (0, Event::Start(tag)) if tag.name().as_ref() == b"QueueMessage" => tags += 1,
-            (1, Event::Start(tag)) if tag.name().as_ref() == b"MessageText" => tags += 1,
-            (2, Event::Text(part)) => text.push_str(&part.decode().ok()?),
-            (2, Event::CData(part)) => text.push_str(&part.decode().ok()?),
-            (2, Event::GeneralRef(name)) => match name.resolve_char_ref().ok()? {
-                Some(character) => text.push(character),
-                None => text.push_str(resolve_xml_entity(&name.decode().ok()?)?),
-            },
-            (2 | 3, Event::End(_)) => tags += 1,
-            (4, Event::Eof) => return Some(text),
-            (0, Event::Decl(_)) | (_, Event::Comment(_)) => {}
-            (_, Event::Text(part)) if part.iter().all(u8::is_ascii_whitespace) => {}
-            _ => return None,
-        }
-    }
+    let mut root = Element::parse_few(body, 2, 2)?;
+    let child = root.children.pop()?;
+    let is_message = root.name == "QueueMessage" && root.text.trim_ascii().is_empty();
+    (is_message && child.name == "MessageText").then_some(child.text)
 }
 
 pub(crate) fn date(time: Timestamp) -> String {

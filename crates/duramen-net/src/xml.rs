@@ -30,6 +30,12 @@ impl Element {
     /// limits its size.
     #[must_use]
     pub fn parse(document: &[u8], depth_max: usize) -> Option<Self> {
+        Self::parse_few(document, depth_max, usize::MAX)
+    }
+
+    /// Like [`Self::parse`], for a large document that may have only a few elements.
+    #[must_use]
+    pub fn parse_few(document: &[u8], depth_max: usize, mut elements_left: usize) -> Option<Self> {
         let mut reader = Reader::from_str(str::from_utf8(document).ok()?);
         reader.config_mut().expand_empty_elements = true;
         let mut current = Self::default();
@@ -37,6 +43,7 @@ impl Element {
         loop {
             match reader.read_event().ok()? {
                 Event::Start(tag) if parents.len() < depth_max => {
+                    elements_left = elements_left.checked_sub(1)?;
                     parents.push(std::mem::replace(&mut current, Self::of(&tag)?));
                 }
                 Event::End(_) => {
