@@ -1,7 +1,7 @@
 //! Authorizes and commits changes of the virtual hosts, exchanges and bindings of AMQP.
 
 mod backup;
-mod labelled;
+mod before_finalize;
 pub(crate) mod routing;
 
 use std::collections::BTreeSet;

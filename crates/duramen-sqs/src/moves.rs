@@ -1,6 +1,6 @@
 //! Move tasks: they move the messages of a dead-letter queue to other queues. A task is a job of that queue.
 
-mod labelled;
+mod before_finalize;
 
 use std::num::NonZeroU32;
 
@@ -10,7 +10,7 @@ use duramen_types::FeatureLevel;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-pub(crate) use self::labelled::MoveTasks;
+pub(crate) use self::before_finalize::MoveTasks;
 use crate::attributes::Queue;
 use crate::call::Call;
 use crate::error::{Code, Failure, invalid};
@@ -158,7 +158,7 @@ impl Call {
         // A labelled task has a UUID.
         let moved = match id.parse() {
             Ok(job) => self.broker.queues().stop_resend(&self.session, name, job).await?,
-            Err(_) => labelled::cancel(self, &queue, id).await?,
+            Err(_) => before_finalize::cancel(self, &queue, id).await?,
         };
         let moved = moved.ok_or_else(unknown)?;
         Ok(json!({ "ApproximateNumberOfMessagesMoved": moved }))
