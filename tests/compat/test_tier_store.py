@@ -288,7 +288,8 @@ def test_node_with_a_wrong_prefix_leaves_uploads_and_catalogs_to_the_others(tmp_
             nodes(f"produce history --partition {partition}", "one\n")
         wait_for(lambda: all(store.keys(f"^tier/.*/{it}") for it in ["0/0-0", "1/0-0", "2/0-0", "manifests/"]))
         wait_for(lambda: nodes.has_findings("tier-store"))
-        assert [nodes.metric("tier_store_failing", it) for it in nodes.ids] == [1, 0, 0]
+        # Doctor reads the last check. The gauge takes it over once a second.
+        wait_for(lambda: [nodes.metric("tier_store_failing", it) for it in nodes.ids] == [1, 0, 0])
 
 
 def test_unreadable_history_is_an_error_at_every_node(tmp_path, store):

@@ -185,25 +185,38 @@ impl Cluster {
         .await
     }
 
-    /// Waits until every partition of a topic has a leader that reports `count` replicas in sync.
+    /// Waits until every partition of a topic has a leader that reports `count` replicas in sync,
+    /// on nodes that are ready. A leader still reports a follower for a second after its death.
     ///
     /// # Errors
     /// This does not happen in time.
     pub async fn wait_in_sync(&self, topic: &str, count: usize) -> Outcome {
         let what = format!("{count} replicas of each partition of {topic} are in sync");
         eventually(&what, async || {
+            let ready = self.ready_nodes().await;
             let mut in_sync = std::collections::BTreeMap::new();
             for node in self.nodes.iter().filter(|node| node.is_started()) {
                 let Ok(topic) = node.wire().describe_topic(topic).await else { continue };
                 for partition in topic.partitions {
+                    let good = partition.in_sync.iter().filter(|id| ready.contains(id)).count();
                     let known = in_sync.entry(partition.id).or_insert(0);
-                    *known = partition.in_sync.len().max(*known);
+                    *known = good.max(*known);
                 }
             }
             let settled = !in_sync.is_empty() && in_sync.values().all(|known| *known >= count);
             if settled { Ok(()) } else { Err(format!("{in_sync:?}").into()) }
         })
         .await
+    }
+
+    async fn ready_nodes(&self) -> Vec<u64> {
+        let mut ready = Vec::new();
+        for node in self.nodes.iter().filter(|node| node.is_started()) {
+            if matches!(node.health().await, Ok(Ok(()))) {
+                ready.push(node.id);
+            }
+        }
+        ready
     }
 
     /// Deletes all partition replicas of a node and waits until the node has new ones.
