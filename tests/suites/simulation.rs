@@ -191,6 +191,7 @@ fn queues_of_the_clouds_and_drawn_settings_keep_their_rules() {
     for queue in ["sqs.fifo", "pubsub", "azure"] {
         assert!(trace.contains(&format!(" {queue} has hidden")), "{queue}");
     }
+    assert!(trace.contains("starts a move: Ok"));
 }
 
 #[test]

@@ -4,6 +4,7 @@
 mod azure;
 mod book;
 mod line;
+mod moves;
 mod pubsub;
 mod sqs;
 
@@ -17,6 +18,7 @@ use tokio::time::sleep;
 use self::azure::Azure;
 use self::book::{Book, Promises, group_of, text_of};
 use self::line::Line;
+use self::moves::Moves;
 use self::pubsub::PubSub;
 use self::sqs::Sqs;
 use super::drained::drained;
@@ -108,8 +110,12 @@ pub(super) async fn run(world: &World, client: &Client) {
         drivers.push(Driver { world, rng, cloud, service, book, is_drained: Cell::default() });
     }
     join_all(drivers.iter().map(Driver::create)).await;
+    let moves = Moves::draw(world);
+    join_all(moves.iter().map(Moves::create)).await;
     world.begin(Load::Clouds).await;
-    together(drivers.iter().map(|driver| driver.run(client))).await;
+    let working = together(drivers.iter().map(|driver| driver.run(client)));
+    let moving = join_all(moves.iter().map(|it| it.run(client)));
+    futures::future::join(working, moving).await;
 }
 
 impl Driver<'_> {

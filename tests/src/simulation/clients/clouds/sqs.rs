@@ -11,12 +11,20 @@ pub(super) struct Sqs {
 
 impl Sqs {
     async fn call(&self, line: &Line, action: &str, mut request: Value) -> Outcome<Value> {
-        request["QueueUrl"] = format!("/000000000000/{}", self.queue()).into();
-        let head = Request::post("/")
-            .header("content-type", "application/x-amz-json-1.0")
-            .header("x-amz-target", format!("AmazonSQS.{action}"));
-        Ok(serde_json::from_str(line.request(head, request.to_string()).await?.body())?)
+        request["QueueUrl"] = url(self.queue()).into();
+        call(line, action, request).await
     }
+}
+
+pub(super) fn url(queue: &str) -> String {
+    format!("/000000000000/{queue}")
+}
+
+pub(super) async fn call(line: &Line, action: &str, request: Value) -> Outcome<Value> {
+    let head = Request::post("/")
+        .header("content-type", "application/x-amz-json-1.0")
+        .header("x-amz-target", format!("AmazonSQS.{action}"));
+    Ok(serde_json::from_str(line.request(head, request.to_string()).await?.body())?)
 }
 
 impl Service for Sqs {
