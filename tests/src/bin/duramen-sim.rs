@@ -84,7 +84,7 @@ fn with_presets(command: clap::Command) -> clap::Command {
     let faults = Arg::new("faults")
         .long("faults")
         .value_name("LIST")
-        .help("Inject only faults of these kinds, separated by commas, or `none`. The seed then draws another plan");
+        .help("Inject only faults of these kinds, separated by commas, or `none`. The seed then draws another plan, and may still upgrade its nodes");
     let loads = Load::ALL.iter().map(|load| {
         let flag = Arg::new(load.name()).long(load.name()).action(ArgAction::SetTrue);
         let others =

@@ -172,6 +172,7 @@ async fn restore_and_check(
     let cluster = Restored { world, client, legacy, timeline, saved, writing };
     let staleness = archive.staleness(number).await?;
     if !staleness.has_stale_partitions {
+        cluster.check_topics()?;
         cluster.check_ends()?;
         if !staleness.has_stale_groups {
             cluster.check_commits()?;
@@ -211,6 +212,20 @@ impl Restored<'_> {
         self.saved.iter().filter(move |it| it.topic == topic)
     }
 
+    /// Whether the catalog began when all topics and queues of the plan existed.
+    fn follows_set_up(&self) -> bool {
+        self.writing.start > self.timeline.set_up_at
+    }
+
+    fn check_topics(&self) -> Result<(), String> {
+        for TopicPlan { name, .. } in &self.world.plan.topics {
+            if self.follows_set_up() && self.ranges(name).next().is_none() {
+                return Err(format!("the catalog lacks the topic {name}"));
+            }
+        }
+        Ok(())
+    }
+
     /// Checks that the catalog ends behind the records that were acknowledged before it began.
     fn check_ends(&self) -> Result<(), String> {
         for TopicPlan { name, partitions, .. } in self.world.plan.recorded_topics() {
@@ -239,6 +254,7 @@ impl Restored<'_> {
         for range in self.ranges(name) {
             let at = range.partition as usize;
             compare(topic, &self.legacy.topics[name][at], &readings[at], range.offsets.end)?;
+            compare_starts(topic, &self.legacy.topics[name][at], &readings[at])?;
             compare_with_acknowledgements(self.world, range, &readings[at])?;
             self.check_offsets(range, &readings[at], &offsets)?;
         }
@@ -263,6 +279,17 @@ fn compare(topic: &TopicPlan, before: &Reading, after: &Reading, end: u64) -> Re
         Some(offset) if offset < end => Err(format!("{name} has another record at {offset}")),
         _ => Ok(()),
     }
+}
+
+/// Checks that a restore skips only what the first cluster has deleted too, or retention deletes now.
+fn compare_starts(topic: &TopicPlan, first: &Reading, restored: &Reading) -> Result<(), String> {
+    let Range { start, end } = restored.offsets;
+    if start > first.offsets.start && !topic.may_keep_only(end - start) {
+        let name = &topic.name;
+        let kept = first.offsets.start;
+        return Err(format!("{name} is restored from {start}, but the bucket had all from {kept}"));
+    }
+    Ok(())
 }
 
 /// This also covers the records that the first cluster has deleted after the catalog.

@@ -26,7 +26,16 @@ const SHOW_EVERY: u64 = 25;
 const SEEDS_FOR_ALL_BRANCHES: u64 = 300;
 
 /// The counters of the checks that only some seeds run.
-const RARE_CHECKS: [&str; 3] = ["diagnoses", "saved_commits", "saved_records"];
+const RARE_CHECKS: [&str; 8] = [
+    "diagnoses",
+    "leases_after_catalog",
+    "restored_groups",
+    "restored_offsets",
+    "restored_queues",
+    "saved_commits",
+    "saved_records",
+    "sqs_moves",
+];
 
 /// Options for running many seeds.
 #[derive(Clone, Debug)]
@@ -83,12 +92,15 @@ struct Sum {
 /// Runs the seeds.
 ///
 /// # Errors
-/// The runtime for the processes cannot be created.
+/// The last seed is too large, or the runtime for the processes cannot be created.
 pub fn sweep(sweep: &Sweep) -> std::io::Result<(Figures, Vec<Finding>)> {
+    let Some(end) = sweep.from.checked_add(sweep.seeds) else {
+        return Err(std::io::Error::other("--from plus --seeds must be below 2^64"));
+    };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let started = duramen_env::RealClock::new();
     let sum = runtime.block_on(async {
-        let seeds = sweep.from..sweep.from.saturating_add(sweep.seeds);
+        let seeds = sweep.from..end;
         let runs = futures::stream::iter(seeds)
             .map(|seed| async move { (seed, run_one(sweep, seed).await) })
             .buffer_unordered(sweep.jobs.max(1));
@@ -169,7 +181,7 @@ impl Sum {
             if self.faults.of(*kind).effective == 0 {
                 self.findings.push(Finding {
                     what: format!(
-                        "the fault {} had no effect in any seed; not every seed can have it",
+                        "the fault {} had no effect in any seed; not every seed or load can have it",
                         kind.name()
                     ),
                     repeat: sweep.repeat(sweep.seeds, sweep.from),

@@ -129,6 +129,9 @@ impl Witness {
                 }
                 if let (Some(last), Some((term, _))) = (end.prev(), terms.last()) {
                     book.vouch(last, *term);
+                } else {
+                    // A log without entries ends where its snapshot does.
+                    book.reset_to = Some(end).filter(|end| *end > book.end);
                 }
             }
             ReplicaEvent::Voted { term, candidate, elected } => {
@@ -330,6 +333,14 @@ mod tests {
         let before = [opened(0, &[], 1), acknowledged(9, 1), reset];
         assert_eq!(end(&before[..2]), [10]);
         assert_eq!(end(&before), [50]);
+        let empty = ReplicaEvent::Opened {
+            node: NodeId::new(1),
+            start: LogIndex::new(50),
+            end: LogIndex::new(50),
+            terms: Vec::new(),
+            vote: Term::new(1),
+        };
+        assert_eq!(end(&[&before[..], &[empty]].concat()), [50]);
         let [first, second, third] = before;
         let back = opened(10, &[(1, 0)], 1);
         assert_eq!(end(&[first, second, third, back]), [10]);

@@ -270,6 +270,9 @@ impl World {
     pub(super) fn enter(&self, phase: Phase) {
         self.phase.set(phase);
         self.entered.set(self.now());
+        if phase == Phase::Faults {
+            self.timeline.borrow_mut().set_up_at = self.now();
+        }
         self.note(format_args!("phase {phase:?}"));
     }
 

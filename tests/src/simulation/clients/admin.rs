@@ -14,12 +14,8 @@ use duramen_types::{FeatureLevel, NodeId};
 
 use super::{CALL_TIMEOUT, connect};
 use crate::simulation::fault::FaultKind;
-use crate::simulation::plan::{BULK, BULK_VALUE_BYTES, TopicPlan};
 use crate::simulation::rng::Rng;
 use crate::simulation::world::{Phase, World};
-
-/// The most that a batch and a frame add to a record.
-const RECORD_OVERHEAD_BYTES: usize = 250;
 
 /// Records the offsets reported by the leaders. The reports of one leader epoch must never
 /// decrease.
@@ -37,7 +33,7 @@ pub(super) fn observe(
         };
         let start = reported.log_start_offset.get();
         let records = reported.high_watermark.get().saturating_sub(start);
-        if start > 0 && !may_keep_only(&world.plan.topics[topic], records) {
+        if start > 0 && !world.plan.topics[topic].may_keep_only(records) {
             world.violated(format!(
                 "key {key} has {records} records from {start}, but must keep more"
             ));
@@ -156,14 +152,4 @@ async fn delete_scratch(world: &World, client: &Client, name: &str) -> Result<()
     client.admin().delete_topic(name).await?;
     world.deleted.borrow_mut().push(id);
     Ok(())
-}
-
-/// Whether the settings allow that a partition has only this many of its newest records.
-fn may_keep_only(topic: &TopicPlan, records: u64) -> bool {
-    match topic.number(ConfigKey::RetentionBytes) {
-        Some(bytes) if topic.name == BULK && topic.number(ConfigKey::RetentionMs).is_none() => {
-            records * (BULK_VALUE_BYTES + RECORD_OVERHEAD_BYTES) as u64 >= bytes
-        }
-        _ => topic.is_limited(),
-    }
 }

@@ -88,7 +88,13 @@ impl RandomReader {
 
     /// Polls once. Returns whether the consumer still works.
     async fn poll(&mut self, consumer: &mut Consumer) -> bool {
-        match self.reader.poll(consumer, POLL, 1).await.1 {
+        let (batches, end) = self.reader.poll(consumer, POLL, 1).await;
+        // Without a producer, the first records would be those of the final checks.
+        let has_producer = self.world.plan.producers.iter().any(|it| it.topic == self.plan.topic);
+        if has_producer && !batches.is_empty() {
+            self.world.advance("polls of the SDK");
+        }
+        match end {
             None => true,
             Some(PollEnd::Finished) => false,
             Some(PollEnd::Failed(ClientError::OffsetOutOfRange { partition, .. })) => {

@@ -23,7 +23,8 @@ const STALL: Duration = Duration::from_secs(15);
 const UNRELATED: [&str; 6] =
     ["rack-majority", "clock", "file-limit", "disk-low", "open-transaction", "dead-letters-held"];
 
-/// The faults that need a finding even if the other nodes do the work.
+/// The faults that need a finding even if the other nodes do the work. A full disk is not among them,
+/// because retention may have freed it.
 const DISABLING: [FaultKind; 7] = [
     FaultKind::Stop,
     FaultKind::CutLeader,
@@ -55,6 +56,7 @@ pub(super) async fn run(world: Rc<World>) {
         _ => None,
     };
     let is_told = match &findings {
+        // Without a majority, the questions can outlast the sickness, and then find a healthy cluster.
         Ok(checks) if sickness.may_hit_majority => !checks.is_empty() || world.sick_for().is_none(),
         Ok(checks) => checks.iter().any(|check| cause.is_none_or(|cause| cause == check)),
         // An error also tells the operator that something is wrong.

@@ -33,7 +33,7 @@ const EVENTS: [&str; 11] = [
     "output",
     "renew",
     "set state",
-    "restore_and_check state",
+    "inherit state",
     "close",
     "vanish",
     "lose lock",
@@ -213,7 +213,7 @@ impl Clients<'_> {
         let state = peer.state(&management).await?.as_deref().map(tick_in);
         self.record(|it| it.read(owner, began, state));
         if let Some(state) = state {
-            self.saw("restore_and_check state", (owner, state));
+            self.saw("inherit state", (owner, state));
         }
         Ok(Held { owner, receiver, management, forwarding })
     }
@@ -296,7 +296,9 @@ impl Clients<'_> {
     async fn receive(&self, peer: &mut Peer, held: &Held) -> Outcome<Vec<Delivery>> {
         let began = self.tick();
         let batch = peer.drain(held.receiver, 3).await?;
-        self.world.advance("receives of Service Bus");
+        if !batch.is_empty() {
+            self.world.advance("receives of Service Bus");
+        }
         for number in batch.iter().map(|it| tick_in(it.body())) {
             self.saw("deliver", (held.owner, number));
             self.record(|it| it.delivered(held.owner, began, number));

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use duramen_metadata::ConfigKey;
 use duramen_types::FeatureLevel;
 
-use super::{Load, Plan, Rng};
+use super::{BULK_VALUE_BYTES, Load, Plan, Rng};
 use crate::workload::queue::{JOBS, RESULTS};
 
 /// Retention of a queue's topic. Many messages stay open for longer, and must be carried forward.
@@ -43,6 +43,9 @@ pub(crate) const PROBES: &str = "probes";
 
 /// No timestamp of a run is further from a node's time.
 const CENTURY_MS: u64 = 100 * 365 * 86_400_000;
+
+/// The most that a batch and a frame add to a record.
+const RECORD_OVERHEAD_BYTES: usize = 250;
 
 /// A topic.
 #[derive(Clone, Debug)]
@@ -82,6 +85,16 @@ impl TopicPlan {
     /// Whether retention may delete records during a run.
     pub(crate) fn is_limited(&self) -> bool {
         self.number(ConfigKey::RetentionBytes).or(self.number(ConfigKey::RetentionMs)).is_some()
+    }
+
+    /// Whether the settings allow that a partition has only this many of its newest records.
+    pub(crate) fn may_keep_only(&self, records: u64) -> bool {
+        match self.number(ConfigKey::RetentionBytes) {
+            Some(bytes) if self.name == BULK && self.number(ConfigKey::RetentionMs).is_none() => {
+                records * (BULK_VALUE_BYTES + RECORD_OVERHEAD_BYTES) as u64 >= bytes
+            }
+            _ => self.is_limited(),
+        }
     }
 }
 

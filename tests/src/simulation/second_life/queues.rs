@@ -13,7 +13,7 @@ use duramen_client::{
 use super::{Event, Restored};
 use crate::simulation::SimError;
 use crate::simulation::clients::RETRY;
-use crate::simulation::plan::{GUARDED, TASKS};
+use crate::simulation::plan::{GUARDED, SESSION_JOBS, TASKS};
 use crate::simulation::reading::Reading;
 
 /// Maximum time for one worker to finish the backlog. Delays start again after a restore.
@@ -33,6 +33,12 @@ impl Restored<'_> {
             if !queues.iter().any(|it| it.name == name) {
                 return Err(format!("the queue {name} is missing").into());
             }
+        }
+        // Its workers record no leases.
+        let needs_sessions = self.follows_set_up() && self.ranges(SESSION_JOBS).next().is_some();
+        let mut read_topics = queues.iter().flat_map(|it| &it.topics);
+        if needs_sessions && !read_topics.any(|it| it.topic == SESSION_JOBS) {
+            return Err(format!("the queue of {SESSION_JOBS} is missing").into());
         }
         // These queues only serve as a way to write to other topics.
         queues.retain(|queue| !queue.topics.iter().any(|it| GUARDED.contains(&it.topic.as_str())));

@@ -25,6 +25,8 @@ type Series = (Event, String, u32);
 pub(in crate::simulation) struct Timeline {
     /// The number of the newest catalog at each time, or 0.
     pub(super) catalogs: Vec<(Duration, u32)>,
+    /// When all loads had created their topics and queues.
+    pub(in crate::simulation) set_up_at: Duration,
     offsets: BTreeMap<Series, Vec<(Duration, u64)>>,
 }
 
