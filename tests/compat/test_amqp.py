@@ -264,6 +264,15 @@ def test_rejected_message_returns_through_a_queue_without_consumers(sender, rece
     assert deaths == [(f"{name}.wait", "expired", 2), (name, "rejected", 2)]
 
 
+def test_changed_max_deliveries_limits_requeues(cluster, sender, name):
+    sender.queue_declare(name, durable=True)
+    duramen(cluster, f"queue alter {name} --set max.deliveries=2 --set dead.letters=keep")
+    sender.basic_publish("", name, "poison")
+    for _ in range(2):
+        sender.basic_nack(wait_for(lambda: sender.basic_get(name)[0]).delivery_tag)
+    wait_for(lambda: "poison" in duramen(cluster, f"dlq list {name}"), "the message is no dead letter")
+
+
 def test_expiration_and_delivery_limit(sender, receiver, name):
     dead, plain = temporary(receiver), temporary(receiver)
     receiver.exchange_declare(name, "fanout")

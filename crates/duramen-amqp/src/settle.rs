@@ -12,7 +12,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
 use crate::deliveries::{Deliveries, Ended, Lease};
 use crate::error::{Code, Failure, ignore_missing};
-use crate::labels::{DEAD_EXCHANGE, DELIVERY_LIMIT, Declared};
+use crate::labels::{DEAD_EXCHANGE, Declared};
 use crate::limits;
 use crate::node::{Node, with_retries};
 
@@ -34,7 +34,7 @@ impl Verdict {
             Self::Done => Outcome::DONE,
             Self::Reject => Outcome::Reject { error: String::new() },
             // As in a classic queue of RabbitMQ, a message can be requeued any number of times.
-            Self::Requeue if queue.is_from_amqp() && !queue.has(DELIVERY_LIMIT) => Outcome::Release,
+            Self::Requeue if queue.is_from_amqp() && !queue.limits_deliveries() => Outcome::Release,
             Self::Requeue => Outcome::Retry { delay: None, error: String::new() },
         }
     }

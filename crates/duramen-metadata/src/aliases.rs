@@ -79,10 +79,7 @@ pub(crate) fn converted_queues(state: &State) -> Vec<Queue> {
     let mut converted = Vec::new();
     for old in state.queues().iter() {
         let mut queue = Queue::clone(old);
-        amqp::convert(
-            &mut queue.settings,
-            &QueueChange { set: old.settings.clone(), ..QueueChange::default() },
-        );
+        amqp::convert_stored(&mut queue.settings);
         if let Some(path) = old.settings.get(FORWARD)
             && old.holder.is_none()
         {

@@ -39,6 +39,10 @@ pub const DELETING: &str = "label.amqp.deleting";
 pub const MILLIS_END: i64 = 315_360_000_000;
 /// A message must exceed its limit before it reaches the largest `max.deliveries`.
 pub const DELIVERY_LIMIT_END: i64 = 998;
+/// The `max.deliveries` that a declaration stores, whatever its limit.
+pub const USUAL_DELIVERIES: u16 = 1_000;
+
+const MAX_DELIVERIES: &str = "max.deliveries";
 
 /// Each declared label, its setting, and the setting's default.
 const DECLARED: [(&str, &str, &str); 5] = [
@@ -149,16 +153,29 @@ fn convert_lifetime(settings: &mut Settings, change: &QueueChange) {
 }
 
 fn convert_delivery_limit(settings: &mut Settings, change: &QueueChange) {
-    const KEY: &str = "max.deliveries";
-    /// What a declaration has stored, whatever its limit.
-    const USUAL: i64 = 1_000;
-    if !change.writes(DELIVERY_LIMIT)
-        || (change.writes(KEY) && number(settings, KEY) != Some(USUAL))
-    {
+    let is_usual = number(settings, MAX_DELIVERIES) == Some(USUAL_DELIVERIES.into());
+    if !change.writes(DELIVERY_LIMIT) || (change.writes(MAX_DELIVERIES) && !is_usual) {
         return;
     }
-    let limit = number(settings, DELIVERY_LIMIT).filter(|it| *it <= DELIVERY_LIMIT_END);
-    settings.insert(KEY.to_owned(), limit.map_or(USUAL, |it| it + 1).to_string());
+    let deliveries = declared_deliveries(settings).unwrap_or(USUAL_DELIVERIES.into());
+    settings.insert(MAX_DELIVERIES.to_owned(), deliveries.to_string());
+}
+
+fn declared_deliveries(settings: &Settings) -> Option<i64> {
+    number(settings, DELIVERY_LIMIT).filter(|it| *it <= DELIVERY_LIMIT_END).map(|it| it + 1)
+}
+
+/// Converts a queue that was stored below feature level 14.
+pub(super) fn convert_stored(settings: &mut Settings) {
+    let whole = QueueChange { set: settings.clone(), ..QueueChange::default() };
+    convert(settings, &whole);
+    // The declared limit and the setting have both applied.
+    if is_declared(settings)
+        && let Some(declared) = declared_deliveries(settings)
+        && number(settings, MAX_DELIVERIES).is_none_or(|it| it > declared)
+    {
+        settings.insert(MAX_DELIVERIES.to_owned(), declared.to_string());
+    }
 }
 
 /// Lets the queue itself apply the times to live and the priorities.

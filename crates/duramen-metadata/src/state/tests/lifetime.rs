@@ -108,6 +108,16 @@ fn finalize_and_restore_convert_labels_without_changing_their_meaning() {
 }
 
 #[test]
+fn finalize_keeps_the_lower_limit_of_deliveries() {
+    for (setting, converted) in [(100, "3"), (2, "2")] {
+        let stored = format!("@id=1 @x-delivery-limit=2 max.deliveries={setting}");
+        let mut log = with_queue(FeatureLevel::THIRTEEN, &stored);
+        apply(&mut log, Command::FinalizeLevel { level: FeatureLevel::FOURTEEN });
+        assert_eq!(queue(&log).settings["max.deliveries"], converted);
+    }
+}
+
+#[test]
 fn reset_setting_does_not_fall_back_on_its_label() {
     let mut log = with_queue(
         FeatureLevel::FOURTEEN,
