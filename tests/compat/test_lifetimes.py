@@ -11,9 +11,9 @@ from azure.core.exceptions import ResourceNotFoundError
 from azure.servicebus import ServiceBusMessage
 from queue_helpers import RECEIVERS, change, listed, message, settings
 from secured import wait_for
-from servicebus_helpers import without_client_pauses  # noqa: F401
+from servicebus_helpers import receive, send, without_client_pauses  # noqa: F401
 from signing import collect
-from test_amqp import duramen, sender  # noqa: F401
+from test_amqp import drain, duramen, sender  # noqa: F401
 from test_forwarding import admin, client, connect, name  # noqa: F401
 from test_grpc import stubs  # noqa: F401
 from test_matrix import PROTOCOLS
@@ -116,6 +116,54 @@ def test_service_bus_deletes_idle_queues_and_subscriptions(cluster, admin, clien
         admin.get_queue(idle)
 
 
+def test_scheduled_message_and_forwarding_count_as_a_use(cluster, sender, name):
+    scheduled, forwarding, target = (sender.queue_declare(f"{name}-{it}").method.queue for it in ["scheduled", "forwarding", "target"])
+    duramen(cluster, f"produce {scheduled} --delay 1h", "later\n")
+    change(cluster, forwarding, {"forward": target})
+    for queue in scheduled, forwarding:
+        change(cluster, queue, {"idle.timeout": "8s"})
+    before = {it: settings(cluster, it)["used.at"] for it in [scheduled, forwarding]}
+    wait_for(lambda: all(settings(cluster, queue)["used.at"] != it for queue, it in before.items()), before)
+
+
+def test_last_consumer_does_not_delete_a_queue_that_forwards(cluster, sender, name):
+    target = sender.queue_declare(f"{name}-target").method.queue
+    sender.queue_declare(name, auto_delete=True)
+    sender.queue_bind(name, "amq.direct", name)
+    change(cluster, name, {"forward": target})
+    sender.basic_cancel(sender.basic_consume(name, print))
+    sender.basic_publish("amq.direct", name, "m")
+    assert collect(lambda: drain(sender, target), 1) == ["m"]
+
+
+def test_idle_queue_stays_while_it_receives_dead_letters(cluster, sender, name):
+    source, target, control = (sender.queue_declare(f"{name}-{it}").method.queue for it in ["source", "target", "control"])
+    change(cluster, source, {"dead.letters": target})
+    change(cluster, target, {"idle.timeout": "1s"})
+    change(cluster, control, {"idle.timeout": "4s"})
+    wait_for(lambda: not listed(cluster, control))
+    assert listed(cluster, name) == {source, target}
+    change(cluster, source, {"dead.letters": "keep"})
+    wait_for(lambda: not listed(cluster, target), "the queue outlasts its source")
+
+
+def test_idle_queue_stays_for_a_late_scheduled_message_and_a_held_dead_letter(cluster, admin, client, name):
+    scheduled, held, control = (admin.create_queue(f"{name}-{it}").name for it in ["scheduled", "held", "control"])
+    for queue in scheduled, control:
+        duramen(cluster, f"produce {queue}", "m\n" * 1100)
+    duramen(cluster, f"produce {scheduled} --delay 1h", "later\n")
+    send(client, held, "poison")
+    with client.get_queue_receiver(held) as worker:
+        worker.dead_letter_message(*receive(worker))
+    with client.get_queue_receiver(held, sub_queue="deadletter") as reader:
+        (letter,) = receive(reader)
+        for queue, timeout in (scheduled, "1s"), (held, "1s"), (control, "5s"):
+            change(cluster, queue, {"idle.timeout": timeout})
+        wait_for(lambda: not listed(cluster, control), "a long backlog keeps a queue")
+        assert listed(cluster, name) >= {scheduled, held}
+        reader.complete_message(letter)
+
+
 def test_reader_of_dead_letters_is_no_worker_of_their_source(cluster, admin, client, name):
     source, control = (admin.create_queue(f"{name}-{it}").name for it in ["source", "control"])
     for queue, options in (source, {"sub_queue": "deadletter"}), (control, {}):
@@ -133,6 +181,15 @@ def test_time_that_was_only_stored_applies_after_it_has_changed(cluster, admin, 
     assert (admin.get_queue(name).auto_delete_on_idle, settings(cluster, name)["idle.timeout"]) == (HOUR, "none")
     admin.update_queue(admin.get_queue(name), auto_delete_on_idle=2 * HOUR)
     assert settings(cluster, name)["idle.timeout"] == "7200s"
+
+
+def test_update_of_another_property_keeps_a_native_lifetime(cluster, admin, name):
+    admin.create_topic(name)
+    admin.create_subscription(name, "s")
+    native = {"idle.timeout": "1h", "idle.sends": "count"}
+    change(cluster, f"{name}/subscriptions/s", native)
+    admin.update_subscription(name, admin.get_subscription(name, "s"), max_delivery_count=3)
+    assert settings(cluster, f"{name}/subscriptions/s").items() >= (native | {"max.deliveries": "3"}).items()
 
 
 def test_invalid_lifetime_is_rejected(cluster, sender, name):

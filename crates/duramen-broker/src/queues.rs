@@ -7,6 +7,7 @@ mod admitted;
 mod background;
 mod backlog;
 mod before_finalize;
+mod busy;
 pub(crate) mod carry;
 mod census;
 mod clients;

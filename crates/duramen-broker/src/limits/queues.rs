@@ -46,6 +46,10 @@ pub const WORKER_GONE_AFTER: Duration = Duration::from_secs(10);
 /// After an outage, workers have this long to return.
 pub const IDLE_OBSERVATION: Duration = Duration::from_secs(60);
 
+/// How long a node searches the backlog of an idle queue for a scheduled message. Other deletions wait
+/// meanwhile. A queue stays if the search does not end.
+pub const SCHEDULED_SEARCH: Duration = Duration::from_secs(10);
+
 /// How long after its last consumer an equal declaration revives a lingering queue.
 pub const REVIVAL_MS: u64 = 2_000;
 

@@ -295,6 +295,7 @@ impl OpenQueue<'_> {
         // A worker that polls does not say when it leaves, so the reaper decides.
         if !census.has_no_consumer()
             || census.known.had_poller
+            || self.is_on_a_route()
             || !self.queues.await_dead_letters(&self.queue).await
         {
             return Ok(());

@@ -6,22 +6,20 @@ use std::time::Duration;
 
 use duramen_boxed::boxed;
 use duramen_env::planted::{Planted, is_planted};
-use duramen_metadata::{DeadExchange, Holder, Queue, Usage};
+use duramen_metadata::{Holder, Queue, Usage};
 use duramen_node::find_fresh;
-use duramen_queue::{Call, Reply, Start, Summary, keys};
 use duramen_types::{FeatureLevel, QueueId};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::Queues;
 use super::background::Selection;
 use super::census::Census;
 use super::lifetime::Condition;
-use super::removal::{Removal, is_restoring, own_topics};
+use super::removal::{Removal, is_restoring};
 use super::sources::OpenQueue;
-use super::{Queues, owners};
 use crate::access::serving_node::ServingNode;
 use crate::deletion::confirm;
 use crate::error::BrokerError;
-use crate::exchanges::routing::is_delay_queue;
 use crate::limits;
 use crate::parallel::in_parallel;
 
@@ -33,12 +31,41 @@ enum Reason {
     Idle(Duration),
 }
 
+impl Reason {
+    const fn timeout(self) -> Option<Duration> {
+        match self {
+            Self::Idle(timeout) => Some(timeout),
+            Self::HolderLost(_) | Self::LastWorkerLeft => None,
+        }
+    }
+}
+
+/// What a sweep has learned about the work of an idle queue.
+enum Look {
+    Working,
+    IdleOrSilent,
+    /// The queues before it have used up the time.
+    Skipped,
+}
+
+async fn look(open: &OpenQueue<'_>, deadline: Instant) -> Look {
+    if Instant::now() >= deadline {
+        return Look::Skipped;
+    }
+    match timeout_at(deadline, open.works_without_calls()).await {
+        Ok(Ok(true)) => Look::Working,
+        _ => Look::IdleOrSilent,
+    }
+}
+
 struct Reaper<'a> {
     queues: &'a Queues,
     local: &'a Arc<ServingNode>,
     temporary: Selection,
     /// Each queue that depends on its use, and since when this node has seen it unused and unchanged.
     quiet: BTreeMap<QueueId, (Arc<Queue>, Instant)>,
+    /// When this node last looked whether an idle queue has work that needs no call.
+    looked_at: BTreeMap<QueueId, Instant>,
 }
 
 impl Queues {
@@ -47,7 +74,13 @@ impl Queues {
     pub(super) async fn run_reaper(&self, local: &Arc<ServingNode>) {
         let temporary =
             Selection::new(|it| it.lifetime().depends_on_use() || it.lifetime().holder.is_some());
-        let mut reaper = Reaper { queues: self, local, temporary, quiet: BTreeMap::new() };
+        let mut reaper = Reaper {
+            queues: self,
+            local,
+            temporary,
+            quiet: BTreeMap::new(),
+            looked_at: BTreeMap::new(),
+        };
         loop {
             sleep(limits::QUEUES_INTERVAL).await;
             if reaper.sweep().await.is_err() {
@@ -59,7 +92,7 @@ impl Queues {
     }
 }
 
-impl Reaper<'_> {
+impl<'a> Reaper<'a> {
     #[boxed]
     async fn sweep(&mut self) -> Result<(), BrokerError> {
         let queues = self.queues;
@@ -83,8 +116,9 @@ impl Reaper<'_> {
         let miscounted = queues.miscounted_queues(local);
         let mut used: Vec<_> =
             temporary.into_iter().map(|it| OpenQueue::own(queues, local, it)).collect();
+        let working = self.find_working(&used).await;
         used.retain(|it| it.has_unrecorded_worker() || it.has_unrecorded_use());
-        if due.is_empty() && used.is_empty() && miscounted.is_empty() {
+        if due.is_empty() && used.is_empty() && working.is_empty() && miscounted.is_empty() {
             return Ok(());
         }
         // A node that is cut off has outdated settings, and sees all other nodes as gone.
@@ -94,6 +128,7 @@ impl Reaper<'_> {
         // The next sweep repeats what fails here.
         in_parallel(miscounted.iter().map(|it| queues.label_consumers(it))).await;
         in_parallel(used.iter().map(OpenQueue::record_local_use)).await;
+        in_parallel(working.iter().map(|it| it.record(None, Condition::Always))).await;
         let results =
             in_parallel(due.iter().map(|(queue, reason)| self.delete_if_due(queue, *reason))).await;
         for ((queue, _), result) in due.iter().zip(results) {
@@ -143,6 +178,37 @@ impl Reaper<'_> {
         due
     }
 
+    /// Returns the idle queues that forward or have scheduled messages. That counts as a use, so their
+    /// timeouts begin when it ends.
+    async fn find_working(&mut self, temporary: &[OpenQueue<'_>]) -> Vec<OpenQueue<'a>> {
+        let mut before = std::mem::take(&mut self.looked_at);
+        let mut due = Vec::new();
+        for open in temporary {
+            let Some((idle, timeout)) = open.idle_time() else { continue };
+            if idle <= timeout / 4 {
+                continue;
+            }
+            let recent = before.remove(&open.queue.id).filter(|at| at.elapsed() < timeout / 8);
+            self.looked_at.insert(open.queue.id, recent.unwrap_or_else(Instant::now));
+            if recent.is_none() {
+                due.push(OpenQueue::own(self.queues, self.local, Arc::clone(&open.queue)));
+            }
+        }
+        // A partition without a leader must not delay the sweep. Each deletion asks again.
+        let deadline = Instant::now() + limits::QUEUES_INTERVAL;
+        let looks = in_parallel(due.iter().map(|it| look(it, deadline))).await;
+        let mut working = Vec::new();
+        for (open, look) in due.into_iter().zip(looks) {
+            match look {
+                Look::Working => working.push(open),
+                Look::IdleOrSilent => {}
+                // The next sweep begins with it.
+                Look::Skipped => drop(self.looked_at.remove(&open.queue.id)),
+            }
+        }
+        working
+    }
+
     /// Judges a queue that this node has seen without consumers for some time.
     fn verdict(&self, queue: &Arc<Queue>, census: Census, quiet: Duration) -> Option<Reason> {
         if !census.has_no_consumer() {
@@ -178,7 +244,7 @@ impl Reaper<'_> {
             Reason::LastWorkerLeft | Reason::Idle(_) => {
                 let census = self.queues.census_of(self.local, queue).await;
                 self.verdict(queue, census, Duration::MAX).is_some()
-                    && !self.queues.reopen(queue)?.is_busy(reason).await?
+                    && !self.queues.reopen(queue)?.is_busy(reason.timeout()).await?
             }
         };
         if !is_due {
@@ -234,64 +300,5 @@ impl OpenQueue<'_> {
         } else {
             Ok(())
         }
-    }
-
-    /// Whether the leaders know of a use that no node has seen as a call.
-    #[boxed]
-    async fn is_busy(&self, reason: Reason) -> Result<bool, BrokerError> {
-        let settings = &self.queue.settings;
-        if self.local.metadata().level() < FeatureLevel::FOURTEEN {
-            return Ok(false);
-        }
-        if keys::forward_topic(settings)
-            .is_some_and(|it| owners::has_destination(&self.local.metadata().state(), it))
-        {
-            return Ok(true);
-        }
-        let has_exchange = DeadExchange::of(settings).is_some();
-        let loses_outbox = !own_topics(&self.local.metadata().state(), &self.queue).is_empty();
-        let is_working = |it: &Summary| {
-            it.leased > 0
-                || !it.workers.is_empty()
-                || (has_exchange && it.dead > 0)
-                || (is_delay_queue(&self.queue.name) && it.ready + it.backlog + it.waiting > 0)
-                || (loses_outbox && it.outbox_bytes > 0)
-        };
-        if self.summaries().await?.iter().any(is_working) {
-            return Ok(true);
-        }
-        match reason {
-            Reason::Idle(timeout) if !self.queue.lifetime().ignores_sends => {
-                self.has_sends(timeout).await
-            }
-            _ => Ok(false),
-        }
-    }
-
-    /// Whether a message is scheduled, or has arrived within a time.
-    async fn has_sends(&self, within: Duration) -> Result<bool, BrokerError> {
-        let since = self
-            .local
-            .host
-            .time()
-            .now()
-            .saturating_add_millis(-i64::try_from(within.as_millis()).unwrap_or(i64::MAX));
-        for source in self.sources() {
-            let surveyed = self.call(&source, Call::Survey).await?;
-            let deferred = self.call(&source, Call::CountDeferred).await?;
-            // Without a request, a reset only finds the offset.
-            let recent = self
-                .call_examined(&source, Call::Reset { to: Start::Time(since), request: None })
-                .await?;
-            let end = self.call(&source, Call::Reset { to: Start::Latest, request: None }).await?;
-
-            let (Reply::Summary(summary), Reply::Counted(deferred)) = (surveyed, deferred) else {
-                return Err(BrokerError::UnexpectedAnswer);
-            };
-            if recent != end || summary.waiting > deferred.selected {
-                return Ok(true);
-            }
-        }
-        Ok(false)
     }
 }

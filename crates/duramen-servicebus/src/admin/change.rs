@@ -96,8 +96,12 @@ impl Call<'_> {
         // An update of another property must not enforce a time that an earlier version has only stored.
         let is_enforced =
             matches!(&found, Found::Queue(it) if it.lifetime().idle_timeout.is_some());
-        if is_enforced || old.get(IDLE) != new.get(IDLE) {
-            changes = new.take_lifetime(self.node.broker.metadata().level());
+        let level = self.node.broker.metadata().level();
+        if old.millis(IDLE) != new.millis(IDLE) {
+            changes = new.take_lifetime(level);
+        } else if is_enforced {
+            // The settings have it already, and may differ in what a property cannot express.
+            drop(new.take_lifetime(level));
         }
         changes.extend(new.changes_from(&old));
         changes.extend(self.forwarding(name, &old, &new).await?);
