@@ -135,6 +135,23 @@ def test_destination_that_is_too_small_holds_a_delayed_message(node):
     assert arrived(post, "post.small") == ["x" * 20_000]
 
 
+@pytest.mark.parametrize("entrance", ["ring.loop", "ring.door"])
+def test_message_that_its_queue_rejects_does_not_circle(node, entrance):
+    queue, latest = f"{entrance}.end", f"latest.{entrance}"
+    node.run(f"topic create {latest} --partitions 1 --config cleanup.policy=compact")
+    ring = node.channel("admin")
+    ring.queue_declare(queue)
+    first = queue
+    if entrance == "ring.door":
+        first = ring.queue_declare(entrance).method.queue
+        node.run(f"queue alter {first} --set forward={queue}")
+    node.run(f"queue alter {queue} --set forward={latest} --set dead.exchange= --set dead.routing.key={first}")
+    ring.basic_publish("", first, "without a key")
+    wait_for(lambda: any(queue in it and "its route is a cycle" in it for it in node.read("1.log").splitlines()), patience=20)
+    (partition,) = node.json(f"queue describe {queue}")["partitions"]
+    assert (partition["dead"], partition["backlog"] + partition["ready"]) == (1, 0)
+
+
 def test_consumer_needs_no_permission_for_the_destination(node):
     admin, clerk = node.channel("admin"), node.tenant("clerk")
     admin.queue_declare("archive")

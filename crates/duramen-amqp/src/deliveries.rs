@@ -44,7 +44,12 @@ impl Lease {
     }
 
     pub(crate) fn dead_letter(&self, record: &PlainRecord, cause: DeadCause) -> DeadLetter {
-        DeadLetter { record: record.clone(), id: self.message_id(record), cause }
+        DeadLetter {
+            record: record.clone(),
+            id: self.message_id(record),
+            cause,
+            was_delivered: true,
+        }
     }
 
     fn message_id(&self, record: &PlainRecord) -> String {

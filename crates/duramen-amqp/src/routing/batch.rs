@@ -101,6 +101,7 @@ impl Batch {
                     record: self.routed.records()[*index].clone(),
                     id: String::new(),
                     cause: DeadCause::Overflow,
+                    was_delivered: false,
                 });
                 let dead = dead.collect();
                 node.store_dead_letters(session, &queue, dead).await?;

@@ -27,6 +27,7 @@ struct Letter {
     exchanges: Vec<String>,
     /// `None` for a delayed message.
     cause: Option<DeadCause>,
+    was_delivered: bool,
 }
 
 impl ExchangeFormat for Format {
@@ -54,6 +55,7 @@ impl ExchangeFormat for Format {
             message,
             exchanges: vec![to.exchange.to_owned()],
             cause: Some(letter.cause),
+            was_delivered: letter.was_delivered,
         })
     }
 
@@ -66,7 +68,7 @@ impl ExchangeFormat for Format {
             .map(str::to_owned)
             .collect();
         message.remove_header(DELAYED_BY);
-        Box::new(Letter { message, exchanges, cause: None })
+        Box::new(Letter { message, exchanges, cause: None, was_delivered: false })
     }
 }
 
@@ -92,6 +94,10 @@ impl Envelope for Letter {
                 .is_ok_and(|it| it.len() > limits::PROPERTIES_BYTES_MAX)
         {
             return Err("its properties exceed a frame".to_owned());
+        }
+        let is_refused = self.cause == Some(DeadCause::Rejected) && !self.was_delivered;
+        if is_refused && has_died_so_before(&self.message) {
+            return Err("its queue cannot deliver it, and its route is a cycle".to_owned());
         }
         if self.cause.is_some() {
             let passed = passed_queues(&self.message);
@@ -121,6 +127,12 @@ fn deaths(message: &Message) -> impl Iterator<Item = &FieldTable> {
 
 fn has(death: &FieldTable, field: &str, text: &str) -> bool {
     death.inner().get(field).and_then(as_text) == Some(text)
+}
+
+/// Whether the latest death repeats an earlier one, in the same queue and for the same cause.
+fn has_died_so_before(message: &Message) -> bool {
+    let count = deaths(message).next().and_then(|it| as_integer(it.inner().get("count")?));
+    count.is_some_and(|it| it > 1)
 }
 
 /// Adds the headers of RabbitMQ. `x-death` has one entry for each queue and cause, the newest first.

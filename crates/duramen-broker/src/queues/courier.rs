@@ -230,13 +230,12 @@ impl Courier {
         let mut addresser = Addresser::new(&self.queues, &queue, &writer, &writer);
         let mut post = Post::new(self.queues.reopen(&queue)?, &self.source, &writer);
         let mut refused = None;
-        for Peeked { record, cause, time, .. } in claimed {
+        for Peeked { record, cause, time, deliveries, .. } in claimed {
             let offset = record.offset;
             let id = format!("{}/{}/{offset}", self.source.topic, self.source.id.partition);
-            match addresser
-                .address(&DeadLetter { record, id, cause: cause.unwrap_or(DeadCause::Expired) })
-                .await
-            {
+            let cause = cause.unwrap_or(DeadCause::Expired);
+            let letter = DeadLetter { record, id, cause, was_delivered: deliveries > 0 };
+            match addresser.address(&letter).await {
                 Ok(parcel) => post.add(offset, parcel).await?,
                 Err(error) if is_refusal(&error) => {
                     refused = Some((error, (time.unwrap_or(Timestamp::MIN), offset)))

@@ -27,6 +27,8 @@ pub struct DeadLetter {
     pub id: String,
     /// Why it leaves.
     pub cause: DeadCause,
+    /// Whether a worker has had it. Otherwise, a rejection is that of the queue itself.
+    pub was_delivered: bool,
 }
 
 /// Knows how the messages of exchanges are stored. Every node needs it, even without a listener, because
