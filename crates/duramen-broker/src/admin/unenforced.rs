@@ -1,7 +1,7 @@
-//! Finds the settings that are stored but not enforced: those of other systems, and a retention that
-//! queues exceed.
+//! Finds the settings that are stored but not enforced: those of other systems, a retention that
+//! queues exceed, and a topic for dead letters that is missing.
 
-use duramen_metadata::{Settings, State, Topic};
+use duramen_metadata::{Queue, Settings, State, Topic, dead_topic};
 use duramen_types::TopicPartition;
 
 use crate::access::authorize::{Caller, Operation, Resource};
@@ -18,9 +18,10 @@ pub(super) fn report(
     caller: &Caller,
     dialects: Dialects,
 ) -> Vec<String> {
-    let queues = state.queues().iter().filter_map(|it| {
-        line(dialects, "queue", &it.name, &it.settings)
-            .filter(|_| local.guard.allows(caller, Operation::Describe, Resource::Queue(&it.name)))
+    let queues = state.queues().iter().flat_map(|it| {
+        let lines = [line(dialects, "queue", &it.name, &it.settings), dead_topic_line(state, it)];
+        let lines = lines.into_iter().flatten();
+        lines.filter(|_| local.guard.allows(caller, Operation::Describe, Resource::Queue(&it.name)))
     });
     let may_describe = |topic: &Topic| {
         local.guard.allows(caller, Operation::DescribeConfigs, Resource::Topic(&topic.name))
@@ -42,6 +43,15 @@ fn line(dialects: Dialects, kind: &str, name: &str, settings: &Settings) -> Opti
     let labels = dialects.iter().flat_map(|it| it.unenforced_labels());
     let found: Vec<_> = labels.filter(|(key, _)| is_set(key)).map(|(_, name)| *name).collect();
     (!found.is_empty()).then(|| format!("{kind} {name}: {}", found.join(", ")))
+}
+
+fn dead_topic_line(state: &State, queue: &Queue) -> Option<String> {
+    let topic = dead_topic(&queue.settings).filter(|it| state.topic(it).is_none())?;
+    Some(format!(
+        "queue {}: dead.letters, because the topic {topic} does not exist; create it, and send the \
+         dead letters so far with `duramen dlq redrive --to`",
+        queue.name
+    ))
 }
 
 /// Describes the first partition that queues keep above its retention. Checks only local leaders.
