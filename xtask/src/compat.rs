@@ -39,6 +39,7 @@ variable DURAMEN names the program to test; without it, an optimized one is buil
   librdkafka  the tests of librdkafka; needs a C++ compiler
   sick        slow, hung and returning nodes; runs only if named; needs cc, unshare, ip and tc
   upgrade     a rolling upgrade under load from the last release, which it builds; runs only if named
+  upgrade-2   the same from Release 2; runs only if named
   record      records the answers of a real Kafka, with which the suite python compares Duramen's;
               runs only if named; needs Maven
   screenshots takes the pictures in docs/console; runs only if named; needs Chromium
@@ -49,6 +50,7 @@ variable DURAMEN names the program to test; without it, an optimized one is buil
 pub(crate) const ALL: &str = "python,python-sdk,java,spring,rabbitmq,clouds,go,node,generated,pubsub-node,sqs-azure,servicebus-samples,servicebus-node,servicebus-java,servicebus-go,tools,frameworks,changelog,rdkafka,librdkafka";
 
 const LAST_RELEASE: &str = "9ec187b5";
+const RELEASE_2: &str = "c73e512";
 
 /// Runs the chosen suites, even if one of them fails. Returns whether all passed.
 pub(crate) fn run(root: &Path, arguments: &[String]) -> bool {
@@ -114,6 +116,16 @@ fn suite(root: &Path, name: &str) -> Option<(Vec<Command>, Command)> {
             python::environment(root, "python", "tests/compat/requirements.txt");
         (install, command("", &python, arguments))
     };
+    let upgrade = |commit: &str, tests: &str| {
+        let (mut install, mut test) =
+            python("-m pytest -q -s test_operations.py test_queue_upgrade.py -k");
+        let release = target_dir(root).join("compat").join(commit);
+        let mut build = command("", Path::new("bash"), "build-release");
+        build.arg(commit).arg(&release);
+        install.push(build);
+        test.arg(tests).env("DURAMEN_OLDER", release.join("duramen"));
+        (install, test)
+    };
     let extension = target_dir(root).join(format!("debug/libduramen_python{DLL_SUFFIX}"));
     Some(match name {
         "python" => {
@@ -129,16 +141,9 @@ fn suite(root: &Path, name: &str) -> Option<(Vec<Command>, Command)> {
             test.env("DURAMEN_EXTENSION", extension);
             (install, test)
         }
-        "upgrade" => {
-            let (mut install, mut test) =
-                python("-m pytest -q -s test_operations.py -k versions_are_mixed");
-            let release = target_dir(root).join("compat").join(LAST_RELEASE);
-            let mut build = command("", Path::new("bash"), "build-release");
-            build.arg(LAST_RELEASE).arg(&release);
-            install.push(build);
-            test.env("DURAMEN_OLDER", release.join("duramen"));
-            (install, test)
-        }
+        "upgrade" => upgrade(LAST_RELEASE, "versions_are_mixed"),
+        // This release has no Service Bus, which the other tests need.
+        "upgrade-2" => upgrade(RELEASE_2, "mixed_until_the_upgrade or queues_of_each_protocol"),
         "python-sdk" => python("-m pytest -q -s --confcutdir=. python-sdk"),
         "changelog" => python("-m pytest -q -s changelog"),
         "frameworks" => python("-m pytest -q --confcutdir=. frameworks"),

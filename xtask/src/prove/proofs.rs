@@ -49,7 +49,7 @@ const CAMPAIGNS: [(&str, &str); 32] = [
 ];
 
 /// The suites that `cargo xtask compat` runs only if they are named.
-const OTHER_SUITES: [&str; 3] = ["upgrade", "sick", "deploy"];
+const OTHER_SUITES: [&str; 4] = ["upgrade", "upgrade-2", "sick", "deploy"];
 
 /// One command that must succeed.
 pub(super) struct Proof {
