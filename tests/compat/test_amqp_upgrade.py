@@ -67,6 +67,15 @@ def test_new_features_need_the_level(nodes, name):
             call(fresh(sender))
 
 
+def test_later_settings_are_neither_shown_nor_reset(nodes, name):
+    channels(nodes)[0].queue_declare(name, auto_delete=True, arguments={"x-expires": 3_600_000})
+    shown = {it["name"] for it in nodes.json(f"queue describe {name}")["settings"]}
+    assert "lease" in shown
+    for key in "idle.timeout", "auto.delete", "dead.exchange", "forward":
+        assert key not in shown
+        assert "level 14" in nodes.attempt(f"queue alter {name} --reset {key}").stderr
+
+
 def test_priority_queue_keeps_its_messages_after_losing_one_topic(nodes, name):
     (sender, _), arguments = channels(nodes), {"x-max-priority": 1}
     sender.queue_declare(name, arguments=arguments)

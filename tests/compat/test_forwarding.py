@@ -6,16 +6,21 @@ import subprocess
 import uuid
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
+from functools import partial
+from urllib.parse import quote
+from urllib.request import urlopen
 
+import grpc
 import pytest
 from azure.servicebus import ServiceBusMessage
-from azure.servicebus.management import SqlRuleFilter
+from azure.servicebus.management import SqlRuleAction, SqlRuleFilter
 from protocols import azure
+from queue_helpers import settings
 from secured import wait_for
 from servicebus_helpers import admin_client, bus_client, peek, receive, send, subscribe, texts, without_client_pauses  # noqa: F401
 from signing import collect, produce, run
 from test_amqp import duramen
-from test_grpc import stubs  # noqa: F401
+from test_grpc import call, stubs  # noqa: F401
 from test_matrix import PROTOCOLS
 from test_servicebus import DEAD, HOUR, start
 
@@ -136,6 +141,63 @@ def test_send_writes_one_unchanged_record(cluster, admin, client, topic, end):
     assert not {"seen", "servicebus-routed"} & {it[0] for it in record["headers"]}
 
 
+def subscribe_twice(admin, topic):
+    subscription = subscribe(admin, topic, "s", RED, MARK)
+    admin.create_rule(topic, "s", "again", filter=SqlRuleFilter(RED), action=SqlRuleAction("SET seen = 'again'"))
+    return subscription
+
+
+def check_two_copies(client, subscription):
+    with client.get_queue_receiver(subscription) as receiver:
+        received = receive(receiver, 2)
+        assert sorted(it.application_properties[b"seen"] for it in received) == [b"again", b"yes"]
+        for it in received:
+            receiver.complete_message(it)
+        assert peek(receiver) == []
+
+
+def test_further_copies_reach_only_their_subscription(cluster, admin, client, topic):
+    subscription = subscribe_twice(admin, topic)
+    duramen(cluster, f"queue create {topic} --topic {topic}", node=1)
+    send(client, topic, *colored("red"))
+    check_two_copies(client, subscription)
+    duramen(cluster, f"queue reset {subscription} --to earliest --yes", node=1)
+    check_two_copies(client, subscription)
+    send(client, topic, "last")
+    assert values_up_to(cluster, topic, "last") == ["red", "last"]
+    for protocol in ["kafka", "amqp"]:
+        with connect(cluster, protocol, topic) as reader:
+            assert [it["body"] for it in collect(lambda reader=reader: reader.receive(10), 2)] == [b"red", b"last"]
+
+
+@pytest.mark.usefixtures("stubs")
+def test_only_backups_fetch_further_copies_and_no_client_writes_them(cluster, admin, client, topic):
+    subscription = subscribe_twice(admin, topic)
+    send(client, topic, *colored("red"))
+    peek(client.get_queue_receiver(subscription), at_least=2)
+    for node in cluster.nodes.values():
+        fetch = partial(call, node["grpc"], "Log", "Fetch", topic=topic, position={"offset": 1}, format="FETCH_FORMAT_BATCHES")
+        assert b"color" not in fetch().batches
+        private = fetch(for_backup=True).batches
+        assert b"color" in private
+        with pytest.raises(grpc.RpcError, match="private batches are not accepted"):
+            call(node["grpc"], "Log", "Produce", topic=topic, batches=private)
+
+
+@pytest.mark.usefixtures("stubs")
+def test_backup_of_a_release_fails_instead_of_losing_copies(request):
+    node = start(request, 1).nodes[1]
+    with admin_client(node["servicebus"]) as admin:
+        admin.create_topic("news")
+        plain = subscribe(admin, "news", "plain", RED)
+        twice = subscribe_twice(admin, "news")
+    export = partial(call, node["grpc"], "Backup", "ExportLedger", partition={"topic": "news"})
+    assert export(queue=plain).page
+    assert export(queue=twice, fetches_for_backup=True).page
+    with pytest.raises(grpc.RpcError, match="use a newer one"):
+        export(queue=twice)
+
+
 def test_duplicates_are_removed_before_forwarding(cluster, admin, client, name, end):
     admin.create_topic(name, requires_duplicate_detection=True)
     admin.create_subscription(name, "s", forward_to=end)
@@ -207,6 +269,19 @@ def test_rules_of_the_next_topic_see_the_result(cluster, admin, client, topic):
     assert [(it["value"], ["seen", "yes"] in it["headers"]) for it in records(cluster, second)] == [("green", True), ("red", True)]
 
 
+def test_changed_dead_letter_reaches_the_subscriptions_of_another_topic(cluster, admin, client, topic):
+    source = subscribe(admin, topic, "s", "1=1", "SET seen = 'yes'")
+    copied, moved = (admin.create_topic(f"{topic}-{it}").name for it in ["copied", "moved"])
+    ends = [subscribe(admin, it, "all", "1=1") for it in [copied, moved]]
+    duramen(cluster, f"queue alter {source} --set dead.letters={copied} --set dead.retention=1d", node=1)
+    send(client, topic, "m")
+    with client.get_queue_receiver(source) as worker:
+        worker.dead_letter_message(*receive(worker))
+    assert texts(peek(client.get_queue_receiver(ends[0]), 1)) == ["m"]
+    duramen(cluster, f"dlq redrive {source} --to {moved} --yes", node=1)
+    assert texts(peek(client.get_queue_receiver(ends[1]), 1)) == ["m"]
+
+
 def test_full_destination_delays_only_its_subscription(cluster, admin, client, topic, end):
     full = admin.create_queue(f"{topic}-full").name
     duramen(cluster, f"queue alter {full} --set max.length=2", node=1)
@@ -255,11 +330,80 @@ def test_doctor_reports_a_disabled_destination(cluster, admin, name, end):
     wait_for(lambda: f"{name}: forward={end}: the destination is disabled" in run(cluster, "doctor --json", check=False))
 
 
+def test_status_is_shown_and_checked(cluster, admin, end, topic):
+    admin.update_queue(admin.get_queue(end), status="SendDisabled")
+    wait_for(lambda: settings(cluster, end).get("label.servicebus.status") == "SendDisabled")
+    for line in f"queue alter {end} --set", f"topic alter {topic} --config":
+        with pytest.raises(subprocess.CalledProcessError) as caught:
+            duramen(cluster, f"{line} label.servicebus.status=Disabld", node=1)
+        assert "must be Active" in caught.value.stderr
+
+
+def test_doctor_reports_a_missing_topic_for_dead_letters(cluster, name):
+    duramen(cluster, f"topic create {name}-dead", node=1)
+    duramen(cluster, f"queue create {name} --set dead.letters={name}-dead", node=1)
+    duramen(cluster, f"topic delete {name}-dead --yes", node=1)
+    wait_for(lambda: f"queue {name}: dead.letters, because" in run(cluster, "doctor --json", check=False))
+
+
 def test_queue_cannot_begin_to_read_its_destination(cluster, admin, name, end):
     admin.create_queue(name, forward_to=end)
     with pytest.raises(subprocess.CalledProcessError) as caught:
         duramen(cluster, f"queue alter {name} --topic {end}")
     assert "reads this topic" in caught.value.stderr
+
+
+def test_rules_are_settings_for_the_command_and_the_console(cluster, client, end):
+    queue, rule = f"{end}/subscriptions/s", "color='red';SET[seen]='yes'"
+    duramen(cluster, f"queue create {queue} --topic {end} --set rule.red={rule}", node=1)
+    assert settings(cluster, queue)["rule.red"] == "color='red'; SET[seen]='yes'"
+    with urlopen(f"http://{cluster.nodes[1]['http']}/v1/queues/{quote(queue, safe='')}") as page:
+        assert {it["name"]: it["value"] for it in json.load(page)["settings"]} == settings(cluster, queue)
+    send(client, end, *colored("blue", "red"))
+    duramen(cluster, f"queue alter {queue} --set rule.blue=color='blue' --reset rule.red", node=1)
+    send(client, end, *colored("red", "blue"))
+    received = receive(client.get_queue_receiver(queue), 2)
+    assert [(str(it), it.application_properties.get(b"seen")) for it in received] == [("red", b"yes"), ("blue", None)]
+
+
+@pytest.mark.parametrize(
+    ("suffix", "setting", "cause"),
+    [("", "rule.a=b=1", "only a queue named"), ("/subscriptions/s", "rule.a=b=", "expected"), ("/subscriptions/s", "rule.=b=1", "name has 1 to")],
+)
+def test_invalid_setting_of_a_rule_names_its_cause(cluster, end, suffix, setting, cause):
+    with pytest.raises(subprocess.CalledProcessError) as failed:
+        duramen(cluster, f"queue create {end}-new{suffix} --topic {end} --set {setting}")
+    assert cause in failed.value.stderr
+
+
+def test_rules_that_no_node_could_keep_parsed_are_rejected(cluster, end):
+    rules = [f"--set rule.{it}=a={'+'.join('1' * 400)}" for it in range(30)]
+    with pytest.raises(subprocess.CalledProcessError) as failed:
+        duramen(cluster, f"queue create {end}/subscriptions/s --topic {end} {' '.join(rules)}")
+    assert "20000 names" in failed.value.stderr
+
+
+def test_subscription_has_a_rule_for_each_of_2000_event_types(request, tmp_path):
+    def rule(number):
+        return f"[NServiceBus.EnclosedMessageTypes]LIKE'%Shop.Orders.Contracts.Events.OrderEvent{number:04}%'"
+
+    old, new = start(request, 1), start(request, 1)
+    with admin_client(old.nodes[1]["servicebus"]) as admin:
+        queue = subscribe(admin, admin.create_topic("news").name, "s", rule(0))
+        for first in range(1, 1_901, 100):
+            rules = [f"--set rule.Shop.Orders.Events.OrderEvent{it:04}={rule(it)}" for it in range(first, first + 100)]
+            duramen(old, f"queue alter {queue} {' '.join(rules)}")
+        for it in range(1_901, 2_000):
+            admin.create_rule("news", "s", f"Shop.Orders.Events.OrderEvent{it}", filter=SqlRuleFilter(rule(it)))
+    with bus_client(old.nodes[1]["servicebus"]) as client:
+        for it in ["0000", "2000", "1999"]:
+            event = f"Shop.Orders.Contracts.Events.OrderEvent{it}, Shop.Orders.Contracts, Version=1.0.0.0, Culture=neutral, PublicKeyToken=null"
+            send(client, "news", it, application_properties={"NServiceBus.EnclosedMessageTypes": event})
+    run(old, f"backup {tmp_path}/archive")
+    run(new, f"restore {tmp_path}/archive")
+    assert sum(it.startswith("rule.") for it in settings(new, queue)) == 2_000
+    with bus_client(new.nodes[1]["servicebus"]) as client:
+        assert texts(receive(client.get_queue_receiver(queue), 2)) == ["0000", "1999"]
 
 
 def test_restore_keeps_the_rules_of_the_backlog(request, tmp_path):
@@ -270,6 +414,19 @@ def test_restore_keeps_the_rules_of_the_backlog(request, tmp_path):
     run(new, f"restore {tmp_path}/archive")
     with bus_client(new.nodes[1]["servicebus"]) as client:
         check_backlog(client, subscription)
+
+
+def test_restore_keeps_further_copies_private(request, tmp_path):
+    old, new = start(request, 1), start(request, 1)
+    with admin_client(old.nodes[1]["servicebus"]) as admin, bus_client(old.nodes[1]["servicebus"]) as client:
+        subscription = subscribe_twice(admin, admin.create_topic("news").name)
+        send(client, "news", *colored("red"))
+        peek(client.get_queue_receiver(subscription), at_least=2)
+    run(old, f"backup {tmp_path}/archive")
+    run(new, f"restore {tmp_path}/archive")
+    with bus_client(new.nodes[1]["servicebus"]) as client:
+        check_two_copies(client, subscription)
+    assert len(records(new, "news")) == 1
 
 
 def test_restored_queue_forwards_only_to_its_saved_destination(request, tmp_path):

@@ -7,11 +7,12 @@ from contextlib import ExitStack
 from datetime import timedelta
 
 import pytest
+from google.pubsub_v1.types import DeadLetterPolicy
 from queue_helpers import RECEIVERS, change, listed, message, settings, settle_next
 from secured import wait_for
-from servicebus_helpers import admin_client, without_client_pauses  # noqa: F401
+from servicebus_helpers import admin_client, subscribe, without_client_pauses  # noqa: F401
 from signing import collect
-from test_amqp import addresses, drain, fresh, ready, refused
+from test_amqp import addresses, drain, duramen, fresh, ready, refused
 from test_amqp import connect as connect_amqp
 from test_forwarding import connect, name  # noqa: F401
 from test_grpc import stubs  # noqa: F401
@@ -35,6 +36,8 @@ class Scene:
         self.producers = {it: stack.enter_context(connect(cluster, it, queue)) for it in PROTOCOLS}
         self.first, self.second = f"{queue}-first", f"{queue}-second"
         self.declaration = None
+        # The queue that has the behaviour.
+        self.subject = queue
 
     def amqp(self, arguments=None, **flags):
         self.declaration = {"arguments": arguments, **flags}
@@ -105,9 +108,49 @@ def declare_sqs_route(s):
     assert json.loads(s.sqs(RedrivePolicy=json.dumps(policy))["RedrivePolicy"]) == policy
 
 
+def declare_servicebus_route(s):
+    for it in s.first, s.second:
+        s.admin.create_queue(it)
+    assert s.servicebus(forward_dead_lettered_messages_to=s.first).forward_dead_lettered_messages_to.endswith(s.first)
+
+
+def declare_pubsub_route(s):
+    s.create_destinations()
+    topic = s.producers["pubsub"].topic.replace(s.queue, s.first)
+    s.pubsub(dead_letter_policy=DeadLetterPolicy(dead_letter_topic=topic, max_delivery_attempts=5))
+
+
 def declare_forwarding(s):
     s.create_destinations()
     assert s.servicebus(forward_to=s.first).forward_to.endswith(s.first)
+
+
+def declare_rule(s):
+    s.admin.create_topic(s.queue)
+    # Some protocols can send only to a queue.
+    duramen(s.cluster, f"queue create {s.queue} --topic {s.queue}", node=1)
+    s.create_destinations()
+    s.subject = subscribe(s.admin, s.queue, "s", "batch = '1'", forward_to=s.second)
+
+
+def check_rule(s):
+    assert s.admin.get_rule(s.queue, "s", "r").filter.sql_expression == "NOT(EXISTS(batch))OR(batch<>'1')"
+    s.send(1, PROTOCOLS.keys() - {"azure"})
+    s.send(2)
+    s.expect(s.second, 2)
+
+
+def declare_idle_timeout(s):
+    assert s.servicebus(auto_delete_on_idle=HOUR).auto_delete_on_idle == HOUR
+
+
+def check_idle_timeout(s):
+    """Shortens the time at the end. test_lifetimes.py keeps a queue alive with each kind of client."""
+    assert s.admin.get_queue(s.queue).auto_delete_on_idle == 2 * HOUR
+    s.send(1)
+    s.expect(s.queue, 1)
+    change(s.cluster, s.queue, {"idle.timeout": "2s"})
+    wait_for(lambda: not listed(s.cluster, s.queue), "the queue outlasts its timeout")
 
 
 def check_expiry(s):
@@ -164,11 +207,15 @@ TABLE = {
     "expiry-sqs": Row(declare_sqs_expiry, "ttl", "none", "1s", check_expiry),
     "expiry-servicebus": Row(declare_servicebus_expiry, "ttl", "none", "1s", check_expiry),
     "filter-pubsub": Row(lambda s: s.pubsub(filter='attributes.color = "red"'), "filter", "none", "header.batch!='1'", check_filter),
+    "filter-servicebus": Row(declare_rule, "rule.r", None, "NOT(EXISTS(batch))OR(batch<>'1')", check_rule),
     "route-amqp": Row(declare_amqp_route, "dead.routing.key", "none", "{second}", check_route),
     "route-sqs": Row(declare_sqs_route, "dead.letters", "keep", "{second}", check_route),
+    "route-pubsub": Row(declare_pubsub_route, "dead.letters", "keep", "{second}", check_route),
+    "route-servicebus": Row(declare_servicebus_route, "dead.letters", "keep", "{second}", check_route),
     "forwarding-servicebus": Row(declare_forwarding, "forward", "none", "{second}", check_forwarding),
     "length-amqp": Row(lambda s: s.amqp({"x-max-length": 1}), "max.length", "unlimited", str(len(PROTOCOLS)), check_length),
     "auto-delete-amqp": Row(lambda s: s.amqp(auto_delete=True), "auto.delete", "off", "off", check_auto_delete),
+    "auto-delete-servicebus": Row(declare_idle_timeout, "idle.timeout", "none", "2h", check_idle_timeout),
 }
 
 
@@ -176,8 +223,8 @@ TABLE = {
 def test_behaviour_holds_for_every_protocol(cluster, scene, row):
     changed = row.changed.format(second=scene.second)
     row.declare(scene)
-    assert settings(cluster, scene.queue)[row.setting] not in (row.default, changed)
-    change(cluster, scene.queue, {row.setting: changed})
+    assert settings(cluster, scene.subject)[row.setting] not in (row.default, changed)
+    change(cluster, scene.subject, {row.setting: changed})
     if scene.declaration:
         # AMQP reads a declaration back by comparing it. That must not undo the change.
         scene.channel.queue_declare(scene.queue, **scene.declaration)

@@ -172,6 +172,18 @@ def test_forwarding_and_its_rules_need_write_on_the_destination(root, shop, topi
     assert texts(root.messages(payments, 1)) == ["a"]
 
 
+def test_action_needs_write_on_its_topic_only_without_the_setting_forward(cluster, shop, topic, subscription):
+    own = shop.admin.create_queue(f"{topic}_own").name
+    assert shop.command(f"queue alter {subscription}", {"forward": own}) is None
+    assert shop.command(f"queue alter {subscription}", {RULE + "$Default": FORGING}) is None
+    assert subscription not in doctor(cluster)
+    assert "write" in shop.command(f"queue alter {subscription} --reset forward").lower()
+    shop.allow("write", f"--topic {topic}")
+    assert shop.command(f"queue alter {subscription} --reset forward") is None
+    shop.send(topic, "a", session_id="bob")
+    assert [it.session_id for it in shop.messages(subscription, 1)] == ["ann"]
+
+
 def test_sender_needs_no_write_on_the_destination(root, shop, topic, payments):
     root.admin.create_subscription(topic, "s", forward_to=payments)
     shop.allow("write", f"--topic {topic}")

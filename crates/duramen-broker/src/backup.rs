@@ -25,7 +25,7 @@ use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::log::Log;
-use crate::log::fetch::{PartitionName, Reader};
+use crate::log::fetch::{PartitionName, PrivateBatches, Reader};
 use crate::topics::Topics;
 use crate::users::Users;
 
@@ -159,6 +159,7 @@ impl Backup {
         name: &PartitionName,
         queue: &str,
         cursor: Bytes,
+        private: PrivateBatches,
     ) -> Result<(ExportedPage, Offset), BrokerError> {
         let local = self.gate.admit(session, Operation::Describe, Resource::Cluster)?;
         let reader = self.log.open_reader(session, Operation::Read, name).await?;
@@ -170,6 +171,12 @@ impl Backup {
         let (first_index, start) =
             (reader.group().replay_start(), reader.progress().log_start_offset);
         let ledgers = committed_ledgers(&reader).await?;
+        if private == PrivateBatches::Hidden
+            && ledger.is_some_and(|id| ledgers.may_have_private_records(id))
+        {
+            let cause = "has rules whose copies this program would leave out: use a newer one";
+            return Err(BrokerError::invalid("queue", cause));
+        }
         if ledger.is_none() {
             // The page omits outputs for unknown topics, so these must really be deleted.
             let knows_all =

@@ -150,6 +150,7 @@ pub(crate) fn authorize_topic_labels(
     set: &Settings,
 ) -> Result<(), BrokerError> {
     let Some(topic) = local.metadata().state().topic(name).cloned() else { return Ok(()) };
+    servicebus::check_status(&topic.settings, set)?;
     pubsub::authorize_schema(local, caller, &topic.settings, set)?;
     let deletes = changed(&topic.settings, set)
         .any(|(key, _)| matches!(key, TEMPORARY | CREATED_FOR | RETIRED));

@@ -82,7 +82,7 @@ pub use groups::{
 pub use ids::{hashed_id, random_id};
 pub use log::Log;
 pub use log::calls::OffsetReader;
-pub use log::fetch::{FetchLimits, Isolation, ListedOffset, PartitionName, Reader};
+pub use log::fetch::{FetchLimits, Isolation, ListedOffset, PartitionName, PrivateBatches, Reader};
 pub use log::fetch_many::FetchTarget;
 pub use log::produce::{ProducePayload, ProduceRequest, Queued};
 pub use log::publish::{OnBlocked, Published};
@@ -98,7 +98,7 @@ pub use queues::{
     Copies, Counted, DeadLetter, DeadLetterReport, Envelope, ExchangeFormat, Explained, Formats,
     HeldSession, JobRequest, MessageId, NewRuleLanguage, OutputTopic, PeekPage, PeekRequest,
     QueueDefinition, QueueEdit, Queues, Readdress, Receipt, ReceiveRequest, Received, Recipient,
-    RuleLanguage, Source, StartedJob, Taking, Terms,
+    RuleLanguage, ShownSetting, Source, StartedJob, Taking, Terms,
 };
 pub use schemas::{SchemaError, SchemaReader, Schemas};
 pub use series::Samples;

@@ -37,9 +37,11 @@ mod resend;
 mod retired;
 mod route_changes;
 mod routes;
+mod rule_settings;
 mod sessions;
 pub(crate) mod settle;
 pub(crate) mod shared;
+mod shown_settings;
 mod single;
 mod sources;
 mod view;
@@ -73,6 +75,7 @@ pub use self::owners::DeadLetterReport;
 pub use self::routes::{NewRuleLanguage, Readdress, RuleLanguage};
 pub use self::sessions::HeldSession;
 pub use self::settle::OutputTopic;
+pub use self::shown_settings::ShownSetting;
 pub use self::sources::{MessageId, Source};
 
 /// Defines queues, and delivers and settles their messages. Clones share their state.

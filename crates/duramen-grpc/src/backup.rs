@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use duramen_broker::{Broker, BrokerError, PartitionName, RestoreStep, Session};
+use duramen_broker::{Broker, BrokerError, PartitionName, PrivateBatches, RestoreStep, Session};
 use duramen_metadata::{Topic, TopicRequest};
 use duramen_net::Account;
 use duramen_net::grpc::{Charged, Direct, respond};
@@ -213,8 +213,11 @@ async fn export(
     account: &Account,
 ) -> Result<Charged<v1::ExportLedgerResponse>, BrokerError> {
     let name = partition_name(request.partition)?;
-    let (exported, start) =
-        broker.backup().export_ledger(session, &name, &request.queue, request.cursor).await?;
+    let private =
+        if request.fetches_for_backup { PrivateBatches::Shown } else { PrivateBatches::Hidden };
+    let exporting =
+        broker.backup().export_ledger(session, &name, &request.queue, request.cursor, private);
+    let (exported, start) = exporting.await?;
     let charge = account.take_now(exported.page.len()).ok_or(BrokerError::Overloaded)?;
     session.reads().admit(exported.page.len()).await?;
     let (page, cursor) = (exported.page.into(), exported.cursor.into());

@@ -6,7 +6,8 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use duramen_broker::Meter;
 use duramen_broker::{
-    Broker, BrokerError, FetchLimits, Fetched, PartitionName, Position, Reader, SelfMetered,
+    Broker, BrokerError, FetchLimits, Fetched, PartitionName, Position, PrivateBatches, Reader,
+    SelfMetered,
 };
 use duramen_env::Env;
 use duramen_net::grpc::Charged;
@@ -32,11 +33,12 @@ pub(crate) async fn once(
     let mut position = translate::position(request.position)?;
     let name = partition_name(request)?;
     let limits = fetch_limits(request);
+    let private = if request.for_backup { PrivateBatches::Shown } else { PrivateBatches::Hidden };
     let meter = session.reads();
     meter.check()?;
     loop {
-        let fetched =
-            broker.log().fetch_anywhere(session, (&name, position), limits, account).await?;
+        let start = (&name, position);
+        let fetched = broker.log().fetch_anywhere(session, start, limits, private, account).await?;
         position = Position::Offset(fetched.start_offset);
         let form = (request.partition, request.format());
         if let Some(answer) = answer(broker, form, fetched, account).await? {
@@ -370,5 +372,6 @@ async fn fetch_routed(
             fetched => return fetched,
         }
     }
-    broker.log().fetch_anywhere(session, (place.0, Position::Offset(offset)), wanted, account).await
+    let start = (place.0, Position::Offset(offset));
+    broker.log().fetch_anywhere(session, start, wanted, PrivateBatches::Hidden, account).await
 }

@@ -328,6 +328,7 @@ fn fetch_request() -> v1::FetchRequest {
         format: v1::FetchFormat::Records.into(),
         metadata_index: 3,
         rack: "r".into(),
+        for_backup: true,
     }
 }
 

@@ -110,13 +110,14 @@ impl QueueService for QueueApi {
         let id = request.request_id;
         let created =
             self.broker.queues().create_queue(&session, translate::edit(request), id).await;
-        answered(created.map(translate::queue))
+        answered(created.map(|it| translate::queue(self.broker.queues(), it)))
     }
 
     async fn alter_queue(&self, request: Request<v1::ChangeQueueRequest>) -> Reply<v1::Queue> {
         let (session, request) = split(request);
         let edit = translate::edit(request);
-        answered(self.broker.queues().alter_queue(&session, edit).await.map(translate::queue))
+        let queues = self.broker.queues();
+        answered(queues.alter_queue(&session, edit).await.map(|it| translate::queue(queues, it)))
     }
 
     async fn delete_queue(
@@ -154,7 +155,8 @@ impl QueueService for QueueApi {
                     self.broker.queues().describe_queue(&session, &request.queue).await?,
                 )
             };
-            Ok(v1::DescribeQueueResponse { queue: Some(translate::queue(definition)), partitions })
+            let queue = Some(translate::queue(self.broker.queues(), definition));
+            Ok(v1::DescribeQueueResponse { queue, partitions })
         };
         answered(described.await)
     }

@@ -1,6 +1,7 @@
 //! Conversion between wire messages and the broker's requests.
 
 use bytes::Bytes;
+use duramen_broker::labels::servicebus::STATUS;
 use duramen_broker::{
     BrokerError, ClusterDescription, ListedOffset, PlainRecord, Position, ProducePayload, Produced,
     ReplacementDescription, ReplacementState, TopicDescription,
@@ -168,7 +169,7 @@ pub(crate) fn shown_labels(settings: &duramen_metadata::Settings) -> Vec<v1::Con
         let value = label::without_secret(key, settings.get(key)?).to_owned();
         Some(v1::ConfigEntry { name: key.to_owned(), value, ..v1::ConfigEntry::default() })
     };
-    [label::PUBSUB_NAME, label::RETIRED, label::PUSH_ENDPOINT]
+    [label::PUBSUB_NAME, label::RETIRED, label::PUSH_ENDPOINT, STATUS]
         .into_iter()
         .filter_map(entry)
         .collect()

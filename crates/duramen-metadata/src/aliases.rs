@@ -21,7 +21,7 @@ pub const FORWARD: &str = "label.servicebus.forward";
 
 /// Precedes the name of a rule in the key of its label.
 pub const RULE: &str = "label.servicebus.rule.";
-/// Of a queue: before feature level 14, its scheduled messages were stored at the destination.
+/// Of a queue: the path of the entity that has stored its scheduled messages before feature level 14.
 pub const CONVERTED: &str = "label.servicebus.forward.converted";
 
 const SETTING: &str = "forward";
@@ -60,7 +60,9 @@ pub fn topic_name(queue: &str, level: usize) -> String {
 }
 
 impl QueueChange {
-    pub(crate) fn writes_forwarding(&self) -> bool {
+    /// Whether the change sets or resets the forwarding, as a setting or as a label.
+    #[must_use]
+    pub fn writes_forwarding(&self) -> bool {
         self.writes(SETTING) || self.writes(FORWARD)
     }
 
@@ -85,7 +87,7 @@ pub(crate) fn converted_queues(state: &State) -> Vec<Queue> {
         {
             queue.settings.insert(SETTING.to_owned(), setting_of(state, path));
             if !queue.name.contains(SUBSCRIPTIONS) {
-                queue.settings.insert(CONVERTED.to_owned(), true.to_string());
+                queue.settings.insert(CONVERTED.to_owned(), path.clone());
             }
         }
         if queue != **old {
@@ -111,13 +113,20 @@ pub(crate) fn complete(state: &State, queue: &mut Queue, before: &Settings, chan
     if !change.writes_forwarding() {
         return;
     }
-    let settings = &mut queue.settings;
+    align_forwarding(state, &mut queue.settings, change);
+    queue.owners.forward =
+        if queue.settings.contains_key(SETTING) { change.author.clone() } else { None };
+}
+
+/// After a change, makes the label of forwarding and its setting agree.
+pub fn align_forwarding(state: &State, settings: &mut Settings, change: &QueueChange) {
+    if !change.writes_forwarding() {
+        return;
+    }
     match (change.set.get(FORWARD), change.set.contains_key(SETTING)) {
         (Some(_), true) => {}
         (Some(path), false) => drop(settings.insert(SETTING.to_owned(), setting_of(state, path))),
-        (None, true) => settings.retain(|key, _| !key.starts_with(FORWARD)),
-        (None, false) => settings.retain(|key, _| !key.starts_with(FORWARD) && key != SETTING),
+        (None, true) => drop(settings.remove(FORWARD)),
+        (None, false) => settings.retain(|key, _| key != FORWARD && key != SETTING),
     }
-    queue.owners.forward =
-        if settings.contains_key(SETTING) { change.author.clone() } else { None };
 }

@@ -177,8 +177,10 @@ pub enum Refusal {
     QueueLimit,
     /// The labels of a topic, of a queue or of the cluster would be too large.
     #[error(
-        "labels may have {} bytes per topic or queue, and {LABELS_BYTES_MAX} in a cluster",
-        duramen_types::label::BYTES_MAX
+        "labels may have {} bytes per topic or queue, and {LABELS_BYTES_MAX} in a cluster; from feature \
+         level 14, a queue's rules may have {} more",
+        duramen_types::label::BYTES_MAX,
+        duramen_types::label::RULES_BYTES_MAX
     )]
     LabelLimit,
     /// A change of users, API keys, ACLs or quotas is invalid.

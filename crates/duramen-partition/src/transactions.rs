@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use duramen_log::LogError;
-use duramen_record::{BatchHeader, Marker, split_batches};
+use duramen_record::{BatchHeader, Marker, hide_batches, split_batches};
 use duramen_transaction::{AbortedRange, AbortedRanges, PartitionTransactions};
 use duramen_types::{Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 
@@ -242,23 +242,11 @@ pub(crate) fn before(entry: Bytes, end: Offset) -> Bytes {
 
 /// Replaces the markers and aborted batches of an entry. An entry without any is not copied.
 pub(crate) fn hide_aborted(entry: Bytes, aborted: &AbortedRanges) -> Bytes {
-    let is_hidden = |header: &BatchHeader| {
+    hide_batches(entry, |header| {
         header.attributes.is_control()
             || transactional_producer(header)
                 .is_some_and(|it| aborted.contains(it, header.base_offset))
-    };
-    let batches = split_batches(entry.clone()).flatten();
-    if !batches.clone().any(|batch| is_hidden(batch.header())) {
-        return entry;
-    }
-    let mut visible = BytesMut::new();
-    for batch in batches {
-        match is_hidden(batch.header()) {
-            true => visible.extend_from_slice(&batch.header().empty_batch()),
-            false => visible.extend_from_slice(batch.bytes()),
-        }
-    }
-    visible.freeze()
+    })
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! The order of the fields and variants in this file defines the bytes. A later version may only
 //! append variants, guarded by a feature level.
 
+use std::collections::BTreeSet;
 use std::num::{NonZeroU32, NonZeroU64};
 use std::ops::Range;
 
@@ -55,6 +56,17 @@ pub(crate) enum LedgerChange {
     Sponsor(Bytes),
     /// Replaces the routing. Needs feature level 14.
     Routing(Box<Routing>),
+    /// Changes the routing. Needs feature level 14.
+    Reroute(Box<RoutingChange>),
+}
+
+/// The difference between two routings. A queue may get thousands of rules, one at a time.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RoutingChange {
+    /// The places of the rules that are removed.
+    pub(crate) removed: BTreeSet<usize>,
+    /// The new offsets, and the rules that are added.
+    pub(crate) added: Routing,
 }
 
 /// The offsets to which the rules and the forwarding of a queue apply.
@@ -65,10 +77,12 @@ pub(crate) struct Routing {
     /// Ordered by name.
     pub(crate) rules: Vec<(Rule, Range<Offset>)>,
     pub(crate) forward_from: Option<Offset>,
+    /// Identifies the ledger's [private records](crate::private), once its rules can make some.
+    pub(crate) seal: Option<NonZeroU64>,
 }
 
 /// Selects records for a queue. [`Routes`](crate::Routes) knows its language.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Rule {
     /// Unique in its queue.
     pub name: String,
@@ -115,6 +129,8 @@ pub(crate) enum RouteChange {
     /// The destination has stored the request, which had this many records.
     Sent(u32),
     Delete,
+    /// Like `Output`, for a private batch. Needs feature level 14.
+    PrivateOutput(Box<PlainRecord>),
 }
 
 /// The hash of a worker's name.
@@ -324,6 +340,9 @@ impl Attachment {
 pub(crate) struct StoredRecord {
     pub(crate) record: PlainRecord,
     pub(crate) append_time: Timestamp,
+    /// Whether it was just read from a [private batch](crate::private).
+    #[serde(skip)]
+    pub(crate) is_private: bool,
 }
 
 /// The entry that contains an attachment or outputs, and their size.

@@ -28,7 +28,7 @@ pub const DEAD_CAUSE: &str = "dead-cause";
 /// In the copy of a dead letter: the last error that a worker reported.
 pub const DEAD_ERROR: &str = "dead-error";
 
-/// How often a message was forwarded.
+/// How often a message was forwarded, or passed on as a dead letter that queues cannot take.
 pub const HOPS: &str = "duramen-hops";
 
 /// The headers that say when a message may be delivered.
@@ -69,6 +69,10 @@ pub fn renew(record: &mut PlainRecord, id: String) {
 /// Returns a record's own time to live.
 pub fn ttl_ms(record: &PlainRecord) -> Option<i64> {
     millis(record, TTL).filter(|ttl| *ttl > 0)
+}
+
+pub(crate) fn hops(record: &PlainRecord) -> i64 {
+    millis(record, HOPS).unwrap_or(0).max(0)
 }
 
 /// Gives a record the time to live of its topic or queue, unless its own is shorter.

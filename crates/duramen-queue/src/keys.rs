@@ -104,6 +104,11 @@ pub const OF_LEVEL_TWELVE: [&str; 2] = [SESSIONS.name(), LEASES.name()];
 /// The topic that gets the new messages instead of workers. Needs feature level 14.
 pub const FORWARD: Key<String> = key("forward", "none", "none or the name of a topic");
 
+/// Precedes the name of a rule in the key of its setting. Needs feature level 14.
+pub const RULE: &str = "rule.";
+/// The valid values of such a setting.
+pub const RULE_VALUES: &str = "a SQL filter, and perhaps a semicolon and an action";
+
 /// The exchange that routes dead letters. This and the following settings need feature level 14.
 pub const DEAD_EXCHANGE: Key<&str> =
     key("dead.exchange", "none", "none or the name of an exchange; empty for the default one");

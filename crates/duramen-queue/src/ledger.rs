@@ -100,6 +100,10 @@ impl Ledger {
                 self.routing = Routing::clone(routing);
                 self.rules_load = routing.load();
             }
+            LedgerChange::Reroute(change) => {
+                self.routing.apply(change);
+                self.rules_load = self.routing.load();
+            }
             LedgerChange::Sponsor(user) => self.sponsor = user.clone(),
             LedgerChange::Session(key, session) => self.sessions.replace(*key, session),
             LedgerChange::Attached(slot, AttachmentKind::State, place) => {
@@ -112,7 +116,11 @@ impl Ledger {
             }
             LedgerChange::Worker(_) | LedgerChange::Attach(..) => {}
         }
-        // These hold after any changes, even those that no leader writes.
+        self.assert_invariants();
+    }
+
+    /// These hold after any changes, even those that no leader writes.
+    fn assert_invariants(&self) {
         debug_assert!(
             self.deferred.len() <= self.messages.len(),
             "a deferred message must be open"

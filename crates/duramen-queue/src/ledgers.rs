@@ -183,6 +183,12 @@ impl Ledgers {
         }
     }
 
+    /// Whether the rules of a queue could ever make several messages of one record.
+    #[must_use]
+    pub fn may_have_private_records(&self, id: LedgerId) -> bool {
+        self.ledgers.get(&id).is_some_and(|it| it.routing.seal.is_some())
+    }
+
     /// The first record that some queue has not examined.
     #[must_use]
     pub fn frontier(&self) -> Option<Offset> {
@@ -232,7 +238,10 @@ pub(crate) fn to_reference(change: Change, entry: LedgerEntry) -> Change {
             let place = Place::new(entry, attachment.bytes());
             Change::Ledger(id, LedgerChange::Attached(offset, attachment.kind(), place))
         }
-        Change::Route(destination, RouteChange::Output(record)) => {
+        Change::Route(
+            destination,
+            RouteChange::Output(record) | RouteChange::PrivateOutput(record),
+        ) => {
             let place = Place::new(entry, record.memory_bytes());
             Change::Route(destination, RouteChange::Unsent(place))
         }

@@ -193,12 +193,16 @@ pub const FORWARD_HOPS: i64 = 4;
 /// Unsent outputs for one topic above which forwarding to it waits: two requests.
 pub(crate) const FORWARDED_BYTES: u64 = 4 * SEND_BYTES as u64;
 
+/// A copy that must wait asks again after at most this time.
+pub(crate) const COPY_RETRY: Duration = Duration::from_secs(1);
+
 /// Bytes of rules that take at most as much of the log start as an open message.
 pub(crate) const RULE_BYTES_PER_MESSAGE: usize = 100;
 
-/// Size of a queue's rules in open messages, with the former ones that its backlog needs: eight times
-/// what its labels can hold.
-pub(crate) const RULES_LOAD: usize = 8 * duramen_types::label::BYTES_MAX / RULE_BYTES_PER_MESSAGE;
+/// Size of a queue's rules in open messages, with the former ones that its backlog needs: twice
+/// what it can have at a time.
+pub(crate) const RULES_LOAD: usize =
+    2 * duramen_types::label::RULES_BYTES_MAX / RULE_BYTES_PER_MESSAGE;
 
 /// Above this many open messages in the partition, only current rules are added. The 64 MiB of a
 /// cluster's labels still fit.

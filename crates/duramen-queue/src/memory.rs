@@ -14,7 +14,7 @@ use crate::call::{Call, Ticket};
 use crate::dispatcher::{Decisions, Definitions, Dispatcher};
 use crate::error::ReadError;
 use crate::format::{self, Change, LedgerChange};
-use crate::partition::{Destination, Now, Partition, Sponsor, StoredBatches};
+use crate::partition::{Admission, Destination, Now, Partition, Sponsor, StoredBatches};
 use crate::policy::{Policy, Start};
 
 const LEDGER: LedgerId = LedgerId::new(1);
@@ -166,8 +166,8 @@ impl Partition for Log {
         Bytes::new()
     }
 
-    fn copy_delay(&self, _: Sponsor<'_>, _: &str) -> Option<Duration> {
-        None
+    fn admit_copy(&self, _: Sponsor<'_>, _: &str) -> Admission {
+        Admission::Denied
     }
 
     fn charge_copy(&self, _: Sponsor<'_>, _: usize) {}

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use duramen_record::PlainRecord;
 use duramen_types::{LedgerEntry, ProducerId, Sequence, TopicPartition};
 
 use crate::format::{Change, Place, RouteChange};
@@ -11,6 +12,20 @@ pub(crate) struct Outbox {
     pub(crate) routes: BTreeMap<TopicPartition, Route>,
     /// Size of all unsent outputs.
     pub(crate) bytes: u64,
+}
+
+/// An output, as its ledger entry has it.
+#[derive(Clone, Debug)]
+pub(crate) struct Outgoing {
+    pub(crate) record: PlainRecord,
+    /// Whether it is only for its [`Owner`](crate::private::Owner).
+    pub(crate) is_private: bool,
+}
+
+impl From<Outgoing> for RouteChange {
+    fn from(Outgoing { record, is_private }: Outgoing) -> Self {
+        if is_private { Self::PrivateOutput(record.into()) } else { Self::Output(record.into()) }
+    }
 }
 
 /// The outputs for one destination, and the idempotent producer that sends them.
@@ -52,7 +67,7 @@ impl Outbox {
                 self.bytes -= bytes_of(route.unsent.drain(..));
                 self.routes.remove(&destination);
             }
-            RouteChange::Output(_) => {}
+            RouteChange::Output(_) | RouteChange::PrivateOutput(_) => {}
         }
     }
 

@@ -12,6 +12,7 @@ use duramen_types::{
 
 use crate::call::Ticket;
 use crate::error::ReadError;
+use crate::limits;
 use crate::routes::Routes;
 
 /// The committed log of a partition. Reads may block. They return nothing for trimmed parts.
@@ -30,7 +31,7 @@ pub trait Partition: Routes {
 
     /// The size of the largest deliverable message.
     fn message_bytes_max(&self) -> usize {
-        crate::limits::MESSAGE_BYTES_MAX
+        limits::MESSAGE_BYTES_MAX
     }
 
     /// Reads the entry that contains an offset, and perhaps some later ones.
@@ -98,12 +99,35 @@ pub trait Partition: Routes {
     /// Returns the user of a call that starts a job, in its stored form; empty without a login.
     fn user_of(&self, ticket: Ticket) -> Bytes;
 
-    /// Returns how long the next copy of a dead letter must wait for its sponsor's quota or for disk
-    /// space, or `None` if the sponsor lacks a permission.
-    fn copy_delay(&self, sponsor: Sponsor<'_>, topic: &str) -> Option<Duration>;
+    /// Returns whether a sponsor may write the next copy to a topic.
+    fn admit_copy(&self, sponsor: Sponsor<'_>, topic: &str) -> Admission;
 
     /// Counts a copy against its sponsor's quota.
     fn charge_copy(&self, sponsor: Sponsor<'_>, bytes: usize);
+}
+
+/// Whether a copy may be written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Admission {
+    /// It may.
+    Now,
+    /// Its sponsor is within the quota again after this time.
+    After(Duration),
+    /// It would use the reserve of the disk.
+    DiskFull,
+    /// Its sponsor lacks a permission.
+    Denied,
+}
+
+impl Admission {
+    /// Returns when to ask again. Quotas and permissions can change at any time.
+    pub(crate) fn wait(self) -> Duration {
+        match self {
+            Self::Now => Duration::ZERO,
+            Self::After(delay) => delay.min(limits::COPY_RETRY),
+            Self::DiskFull | Self::Denied => limits::COPY_RETRY,
+        }
+    }
 }
 
 /// The user whose permissions and quota apply to a copy.

@@ -330,7 +330,7 @@ impl Setting {
     /// [`QueueError::UnknownSetting`].
     pub fn find(key: &str) -> Result<Self, QueueError> {
         SETTINGS.into_iter().find(|setting| setting.name == key).ok_or_else(|| {
-            let known = SETTINGS.map(|setting| setting.name).join(", ");
+            let known = SETTINGS.map(|setting| setting.name).join(", ") + ", rule.NAME";
             QueueError::UnknownSetting { key: key.chars().take(100).collect(), known }
         })
     }

@@ -16,7 +16,9 @@ use crate::format::{
     self, Attachment, AttachmentKind, Change, LedgerChange, RouteChange, StoredRecord,
 };
 use crate::limits;
+use crate::outbox::Outgoing;
 use crate::partition::Partition;
+use crate::private::Owner;
 
 /// An opened batch remembers the position of every so many records.
 const CURSOR_INTERVAL: usize = 16;
@@ -30,8 +32,8 @@ pub(crate) enum Found {
     Record(StoredRecord),
     TooLarge,
     Trimmed,
-    /// The offset belongs to the marker or an aborted record of a transaction, or compaction has
-    /// removed its record.
+    /// The offset belongs to the marker or an aborted record of a transaction, or to a private record
+    /// of another owner, or compaction has removed its record.
     Skipped,
 }
 
@@ -39,7 +41,7 @@ pub(crate) enum Found {
 #[derive(Debug, Default)]
 pub(crate) struct EntryContents {
     pub(crate) attachments: BTreeMap<(LedgerId, Offset, AttachmentKind), Attachment>,
-    pub(crate) outputs: BTreeMap<TopicPartition, Vec<PlainRecord>>,
+    pub(crate) outputs: BTreeMap<TopicPartition, Vec<Outgoing>>,
 }
 
 impl EntryContents {
@@ -52,7 +54,7 @@ impl EntryContents {
             Change::Ledger(id, LedgerChange::Attach(offset, Box::new(attachment)))
         });
         attachments.chain(self.outputs.into_iter().flat_map(|(destination, records)| {
-            let outputs = records.into_iter().map(Box::new).map(RouteChange::Output);
+            let outputs = records.into_iter().map(RouteChange::from);
             outputs.map(move |output| Change::Route(destination, output))
         }))
     }
@@ -113,8 +115,9 @@ impl Records {
         &mut self,
         log: &dyn Partition,
         offset: Offset,
+        reader: Owner,
     ) -> Result<Found, ReadError> {
-        if let Some(found) = self.cached_record(offset)? {
+        if let Some(found) = self.cached_record(offset, reader)? {
             return Ok(found);
         }
         self.make_room();
@@ -127,7 +130,7 @@ impl Records {
                 self.insert(if is_joined { offset } else { base }, batch, stored.append_time);
             }
         }
-        Ok(self.cached_record(offset)?.unwrap_or(Found::Trimmed))
+        Ok(self.cached_record(offset, reader)?.unwrap_or(Found::Trimmed))
     }
 
     /// Whether [`Self::record`] finds an offset without reading the log.
@@ -158,7 +161,7 @@ impl Records {
         }
     }
 
-    fn cached_record(&mut self, offset: Offset) -> Result<Option<Found>, ReadError> {
+    fn cached_record(&mut self, offset: Offset, reader: Owner) -> Result<Option<Found>, ReadError> {
         let Some((&base_offset, cached)) = self.batches.range_mut(..=offset).next_back() else {
             return Ok(None);
         };
@@ -169,7 +172,7 @@ impl Records {
             return Ok(Some(Found::Skipped));
         }
         let was_open = cached.value.payload.is_some();
-        let found = cached.value.read(offset, self.message_bytes_max)?;
+        let found = cached.value.read(offset, self.message_bytes_max, reader)?;
         cached.is_used = true;
         let opened_bytes = cached.value.payload.as_ref().map_or(0, Bytes::len);
         if !was_open && opened_bytes > cached.bytes {
@@ -260,7 +263,13 @@ fn decode_entry(payload: &[u8]) -> Result<Cached<EntryContents>, ReadError> {
             }
             Change::Route(destination, RouteChange::Output(record)) => {
                 bytes += record.memory_bytes();
-                contents.outputs.entry(destination).or_default().push(*record);
+                let output = Outgoing { record: *record, is_private: false };
+                contents.outputs.entry(destination).or_default().push(output);
+            }
+            Change::Route(destination, RouteChange::PrivateOutput(record)) => {
+                bytes += record.memory_bytes();
+                let output = Outgoing { record: *record, is_private: true };
+                contents.outputs.entry(destination).or_default().push(output);
             }
             _ => {}
         }
@@ -270,7 +279,12 @@ fn decode_entry(payload: &[u8]) -> Result<Cached<EntryContents>, ReadError> {
 
 impl OpenBatch {
     /// Reads the record at an offset that the batch covers.
-    fn read(&mut self, offset: Offset, bytes_max: usize) -> Result<Found, ReadError> {
+    fn read(
+        &mut self,
+        offset: Offset,
+        bytes_max: usize,
+        reader: Owner,
+    ) -> Result<Found, ReadError> {
         let payload = match &self.payload {
             Some(payload) => payload,
             None => {
@@ -310,7 +324,11 @@ impl OpenBatch {
         if view.memory_bytes() > bytes_max {
             return Ok(Found::TooLarge);
         }
-        let record = PlainRecord::from_view(view, payload);
-        Ok(Found::Record(StoredRecord { record, append_time: self.append_time }))
+        let mut record = PlainRecord::from_view(view, payload);
+        let is_private = header.attributes.is_private();
+        if is_private && !reader.claims(&mut record) {
+            return Ok(Found::Skipped);
+        }
+        Ok(Found::Record(StoredRecord { record, append_time: self.append_time, is_private }))
     }
 }

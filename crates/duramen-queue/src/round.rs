@@ -11,10 +11,12 @@ use duramen_types::{FeatureLevel, LedgerId, Offset, TopicId, TopicPartition};
 use crate::call::{Reply, Ticket, WorkerReply};
 use crate::error::{QueueError, ReadError};
 use crate::filter::Filter;
-use crate::format::{Attachment, Change, Encoder, LedgerChange};
+use crate::format::{Attachment, Change, Encoder, LedgerChange, StoredRecord};
 use crate::limits;
+use crate::outbox::Outgoing;
 use crate::partition::{Destination, Now, Partition, first_appended_since};
 use crate::policy::Start;
+use crate::private::Owner;
 use crate::records::{EntryContents, Records};
 
 /// The phases of a round. Each has its own share of the work, and what earlier ones left unused.
@@ -115,13 +117,20 @@ impl Round<'_> {
         filter.matches(record)
     }
 
+    /// Whether a record passes the filter of its queue. The original of a private record has passed it.
+    pub(crate) fn passes(&mut self, filter: &Filter, stored: &StoredRecord) -> bool {
+        stored.is_private || self.matches(filter, &stored.record)
+    }
+
     pub(crate) fn write(&mut self, change: Change) {
         self.spend(match &change {
             Change::Ledger(_, LedgerChange::Worker(name)) => 1 + name.len() / 64,
             Change::Ledger(_, LedgerChange::Sponsor(user)) => 1 + user.len() / 64,
             Change::Ledger(_, LedgerChange::Job(job)) => 8 + job.selection.filter.len() / 64,
             Change::Ledger(_, LedgerChange::Session(_, it)) => 1 + it.name.len() / 64,
-            Change::Ledger(_, LedgerChange::Routing(it)) => 2 + 2 * it.load(),
+            Change::Ledger(_, LedgerChange::Reroute(it)) => {
+                2 + 2 * it.added.load() + it.removed.len()
+            }
             _ => 1,
         });
         self.draft.changes.push(change);
@@ -144,11 +153,22 @@ impl Round<'_> {
     }
 
     pub(crate) fn output(&mut self, destination: TopicPartition, record: PlainRecord) {
-        let bytes = record.memory_bytes();
+        self.add_output(destination, Outgoing { record, is_private: false });
+    }
+
+    /// Appends a record to this partition of a topic, for one reader only.
+    pub(crate) fn output_private(&mut self, topic: TopicId, owner: Owner, mut record: PlainRecord) {
+        owner.sign(&mut record);
+        let destination = TopicPartition { topic, partition: self.partition.name().1 };
+        self.add_output(destination, Outgoing { record, is_private: true });
+    }
+
+    fn add_output(&mut self, destination: TopicPartition, output: Outgoing) {
+        let bytes = output.record.memory_bytes();
         self.spend(bytes.div_ceil(64));
         self.outbox_bytes += bytes as u64;
         *self.unsent.entry(destination.topic).or_default() += bytes as u64;
-        self.draft.contents.outputs.entry(destination).or_default().push(record);
+        self.draft.contents.outputs.entry(destination).or_default().push(output);
     }
 
     pub(crate) fn output_to_topic(&mut self, topic: Destination, record: PlainRecord) {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use duramen_record::PlainRecord;
-use duramen_types::Timestamp;
+use duramen_types::{Timestamp, TopicId};
 
 use crate::format::Rule;
 use crate::partition::Destination;
@@ -21,12 +21,16 @@ pub trait Routes {
     }
 
     /// Returns the partition's own topic, if the rules of a queue may store copies there.
-    fn topic_for_copies(&self, _queue: &str) -> Option<Destination> {
+    fn topic_for_copies(&self, _queue: &str) -> Option<TopicId> {
         None
     }
 
     /// Lets listeners add their headers to the copy of a dead letter, given its number of failures.
     fn annotate(&self, _queue: &str, _copy: &mut PlainRecord, _failures: u16) {}
+
+    /// Removes the marks of a queue's rules from a message that is copied or moved to a topic, if they
+    /// would keep it from the queues there.
+    fn unmark(&self, _queue: &str, _topic: &str, _record: &mut PlainRecord) {}
 
     /// Opens the topic to which a queue forwards.
     ///

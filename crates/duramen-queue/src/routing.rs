@@ -1,41 +1,80 @@
 //! Remembers the offsets to which rules and forwarding apply, so that a change spares the backlog.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
 use duramen_types::Offset;
 
-use crate::format::{Routing, Rule};
+use crate::format::{Routing, RoutingChange, Rule};
 use crate::limits;
 
 /// The end of the offsets of a rule that the queue still has.
 const OPEN_END: Offset = Offset::new(u64::MAX);
 
+impl Rule {
+    /// Stands for the time after the last rule was removed, in which the queue gets every record.
+    const ABSENT: Self = Self { name: String::new(), text: String::new(), has_action: false };
+
+    fn is_absent(&self) -> bool {
+        *self == Self::ABSENT
+    }
+}
+
 impl Routing {
     /// Applies a definition to the records from an offset on.
     pub(crate) fn define(&mut self, rules: Option<&[Rule]>, forwards: bool, from: Offset) {
         self.forward_from = forwards.then(|| self.forward_from.unwrap_or(from));
-        let Some(rules) = rules else {
-            self.rules_from = None;
-            return self.rules.clear();
-        };
+        if rules.is_none() && self.rules_from.is_none() {
+            return;
+        }
+        let absent = [Rule::ABSENT];
+        let rules = rules.unwrap_or(&absent);
         self.rules_from.get_or_insert(from);
+        let mut missing: BTreeSet<&Rule> = rules.iter().collect();
         for (rule, offsets) in &mut self.rules {
-            if offsets.end == OPEN_END && !rules.contains(rule) {
+            if offsets.end == OPEN_END && !missing.remove(&*rule) {
                 offsets.end = from;
             }
         }
-        for rule in rules {
-            if !self.rules.iter().any(|(it, offsets)| offsets.end == OPEN_END && it == rule) {
-                self.rules.push((rule.clone(), from..OPEN_END));
-            }
-        }
+        self.add(missing.into_iter().map(|it| (it.clone(), from..OPEN_END)));
+    }
+
+    fn add(&mut self, rules: impl Iterator<Item = (Rule, Range<Offset>)>) {
+        self.rules.extend(rules);
         self.rules.sort_by(|one, other| one.0.name.cmp(&other.0.name));
+    }
+
+    /// Returns the change that turns this routing into another one.
+    pub(crate) fn change_to(&self, mut new: Self) -> RoutingChange {
+        let mut places = BTreeMap::new();
+        for (place, (rule, offsets)) in self.rules.iter().enumerate() {
+            places.insert((rule, offsets.start, offsets.end), place);
+        }
+        let mut removed: BTreeSet<usize> = (0..self.rules.len()).collect();
+        new.rules.retain(|(rule, offsets)| {
+            let place = places.get(&(rule, offsets.start, offsets.end));
+            !place.is_some_and(|it| removed.remove(it))
+        });
+        RoutingChange { removed, added: new }
+    }
+
+    pub(crate) fn apply(&mut self, RoutingChange { removed, added }: &RoutingChange) {
+        let before = std::mem::take(&mut self.rules).into_iter().enumerate();
+        self.rules = before.filter(|(place, _)| !removed.contains(place)).map(|it| it.1).collect();
+        self.add(added.rules.iter().cloned());
+        self.rules_from = added.rules_from;
+        self.forward_from = added.forward_from;
+        self.seal = added.seal;
     }
 
     /// Whether [`Self::define`] would change nothing. The rules are ordered by name.
     pub(crate) fn has(&self, rules: Option<&[Rule]>, forwards: bool) -> bool {
         let current = self.rules.iter().filter(|it| it.1.end == OPEN_END).map(|it| &it.0);
-        self.forward_from.is_some() == forwards
-            && self.rules_from.is_some() == rules.is_some()
-            && current.eq(rules.unwrap_or_default())
+        let has_rules = match self.rules_from {
+            Some(_) => current.eq(rules.unwrap_or(&[Rule::ABSENT])),
+            None => rules.is_none(),
+        };
+        has_rules && self.forward_from.is_some() == forwards
     }
 
     /// Returns the routing after a reset, which replays by the current definition.
@@ -44,6 +83,7 @@ impl Routing {
         for (_, offsets) in &mut self.rules {
             offsets.start = Offset::ZERO;
         }
+        self.rules_from = self.rules_from.and(Some(Offset::ZERO));
         self.forward_from = self.forward_from.and(Some(Offset::ZERO));
         self
     }
@@ -62,8 +102,12 @@ impl Routing {
 
     /// Returns the rules for a record, or `None` if the queue gets it without any.
     pub(crate) fn rules_at(&self, offset: Offset) -> Option<Vec<&Rule>> {
+        if offset < self.rules_from? {
+            return None;
+        }
         let rules = self.rules.iter().filter(|it| it.1.contains(&offset)).map(|it| &it.0);
-        (offset >= self.rules_from?).then(|| rules.collect())
+        let rules: Vec<&Rule> = rules.collect();
+        if rules.iter().any(|it| it.is_absent()) { None } else { Some(rules) }
     }
 
     pub(crate) fn has_actions(&self) -> bool {
@@ -72,7 +116,7 @@ impl Routing {
 
     /// Whether a record may become several messages.
     pub(crate) fn multiplies(&self) -> bool {
-        self.rules.len() > 1 && self.has_actions()
+        self.rules.iter().filter(|it| !it.0.is_absent()).nth(1).is_some() && self.has_actions()
     }
 
     /// The end of the oldest rule that was removed or replaced.

@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::{Bytes, BytesMut};
 use duramen_env::planted::{Planted, is_planted};
-use duramen_record::{BatchBuilder, BuildError, Compression, PlainRecord, ProducerStamp};
+use duramen_record::{BatchBuilder, BuildError, Compression, ProducerStamp};
 use duramen_types::{ProducerEpoch, ProducerId, Sequence, TopicId, TopicPartition};
 
 use crate::error::ReadError;
 use crate::format::{Change, RouteChange};
 use crate::limits;
-use crate::outbox::Outbox;
+use crate::outbox::{Outbox, Outgoing};
 use crate::round::Round;
 
 /// A produce request for outputs. Its outcome must be reported to the dispatcher.
@@ -180,20 +180,26 @@ impl Sender {
 }
 
 /// Builds consecutive batches of one producer.
-fn build(records: &[PlainRecord], mut stamp: ProducerStamp) -> Result<Bytes, BuildError> {
+fn build(records: &[Outgoing], mut stamp: ProducerStamp) -> Result<Bytes, BuildError> {
     let mut batches = BytesMut::new();
     let mut records = records.iter().peekable();
     while let Some(first) = records.next() {
         let mut builder = BatchBuilder::new(Compression::None);
-        first.append_to(&mut builder)?;
+        first.record.append_to(&mut builder)?;
         // An append fails if the timestamps are too far apart for one batch.
-        let mut append = |record: &&PlainRecord| {
-            builder.size_bytes() + record.memory_bytes() <= limits::SEND_BYTES
-                && record.append_to(&mut builder).is_ok()
+        let mut append = |next: &&Outgoing| {
+            next.is_private == first.is_private
+                && builder.size_bytes() + next.record.memory_bytes() <= limits::SEND_BYTES
+                && next.record.append_to(&mut builder).is_ok()
         };
         while records.next_if(&mut append).is_some() {}
         let next_sequence = stamp.base_sequence.advance(builder.record_count());
-        batches.extend_from_slice(&builder.finish(Some(stamp))?);
+        let batch = if first.is_private {
+            builder.finish_private(stamp)?
+        } else {
+            builder.finish(Some(stamp))?
+        };
+        batches.extend_from_slice(&batch);
         stamp.base_sequence = next_sequence;
     }
     Ok(batches.freeze())

@@ -164,6 +164,14 @@ impl BatchBuilder {
         self.finish_as(Some(producer), Attributes::transactional)
     }
 
+    /// Like [`Self::finish`], for a [private](Attributes::is_private) batch. Only a node may store one.
+    ///
+    /// # Errors
+    /// The errors of [`Self::finish`].
+    pub fn finish_private(self, producer: ProducerStamp) -> Result<Bytes, BuildError> {
+        self.finish_as(Some(producer), Attributes::private)
+    }
+
     pub(crate) fn finish_as(
         self,
         producer: Option<ProducerStamp>,

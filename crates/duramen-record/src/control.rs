@@ -80,6 +80,28 @@ impl BatchHeader {
     }
 }
 
+/// Replaces some of the batches with [empty ones](BatchHeader::empty_batch). Copies nothing unless one
+/// is hidden.
+pub fn hide_batches(batches: Bytes, is_hidden: impl Fn(&BatchHeader) -> bool) -> Bytes {
+    let mut visible = Vec::new();
+    let mut copied = 0;
+    let mut start = 0;
+    while let Ok((batch, rest)) = BatchView::parse_front(&batches[start..]) {
+        let end = batches.len() - rest.len();
+        if is_hidden(batch.header()) {
+            visible.extend_from_slice(&batches[copied..start]);
+            visible.extend_from_slice(&batch.header().empty_batch());
+            copied = end;
+        }
+        start = end;
+    }
+    if copied == 0 {
+        return batches;
+    }
+    visible.extend_from_slice(&batches[copied..]);
+    visible.into()
+}
+
 /// Builds a batch without records and without a producer for `count` offsets, at least one.
 ///
 /// # Errors
@@ -121,6 +143,25 @@ mod tests {
         assert_eq!(Marker::read(&bytes), Some(MARKER), "Kafka's sequence number is -1");
         bytes[22] = 0x10;
         assert_eq!(Marker::read(&bytes), None);
+    }
+
+    #[test]
+    fn only_hidden_batches_are_replaced() {
+        let build = |is_private: bool| {
+            let mut builder = BatchBuilder::new(Compression::None);
+            let record = RecordRef { key: None, value: Some(b"v"), timestamp: Timestamp::EPOCH };
+            builder.append(record, [].into_iter()).unwrap();
+            let Marker { producer: id, epoch, .. } = MARKER;
+            let stamp = ProducerStamp { id, epoch, base_sequence: Sequence::ZERO };
+            if is_private { builder.finish_private(stamp) } else { builder.finish(Some(stamp)) }
+        };
+        let public = build(false).unwrap();
+        let private = build(true).unwrap();
+        let empty = BatchHeader::parse(&private).unwrap().empty_batch();
+        let hide = |batches| hide_batches(batches, |it| it.attributes.is_private());
+        let all = [&public[..], &private, &private, &public].concat();
+        assert_eq!(hide(all.into()), [&public[..], &empty, &empty, &public].concat());
+        assert_eq!(hide(public.clone()).as_ptr(), public.as_ptr());
     }
 
     #[test]

@@ -41,7 +41,10 @@ const LOG_APPEND_TIME: u16 = 1 << 3;
 const TRANSACTIONAL: u16 = 1 << 4;
 const CONTROL: u16 = 1 << 5;
 const DELETE_HORIZON: u16 = 1 << 6;
-const KNOWN_BITS: u16 = CODEC_MASK | LOG_APPEND_TIME | TRANSACTIONAL | CONTROL | DELETE_HORIZON;
+/// Kafka assigns its bits from the lowest on.
+const PRIVATE: u16 = 1 << 14;
+const KNOWN_BITS: u16 =
+    CODEC_MASK | LOG_APPEND_TIME | TRANSACTIONAL | CONTROL | DELETE_HORIZON | PRIVATE;
 
 /// The attribute flags of a batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -60,6 +63,10 @@ impl Attributes {
 
     pub(crate) const fn control(self) -> Self {
         Self(self.0 | TRANSACTIONAL | CONTROL)
+    }
+
+    pub(crate) const fn private(self) -> Self {
+        Self(self.0 | PRIVATE)
     }
 
     /// Returns the same flags without a codec.
@@ -112,6 +119,13 @@ impl Attributes {
     #[must_use]
     pub const fn has_delete_horizon(self) -> bool {
         self.0 & DELETE_HORIZON != 0
+    }
+
+    /// Returns whether queues have written the records for themselves. Other readers of the topic
+    /// skip their offsets.
+    #[must_use]
+    pub const fn is_private(self) -> bool {
+        self.0 & PRIVATE != 0
     }
 
     /// Returns whether any undefined flags are set.

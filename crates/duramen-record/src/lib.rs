@@ -38,7 +38,7 @@ pub use compression::Decoders;
 pub use compression::{Compression, UnknownCompression};
 #[cfg(feature = "server")]
 pub use contents::Opened;
-pub use control::{Marker, empty_batch};
+pub use control::{Marker, empty_batch, hide_batches};
 pub use error::{BatchError, BuildError};
 pub use format::{
     Attributes, BatchHeader, BatchTime, NO_TIMESTAMP, ProducerStamp, restamp_producer,

@@ -3,17 +3,18 @@
 use std::sync::Arc;
 
 use duramen_broker::labels::servicebus::entity_settings;
-use duramen_broker::{Readdress, RuleLanguage};
+use duramen_broker::{PlainRecord, Readdress, RuleLanguage};
 use duramen_env::Env;
-use duramen_metadata::{Queue, State, Topic};
+use duramen_metadata::{Queue, Settings, State, Topic};
 use duramen_queue::{Candidate, Rule, Selected, headers, keys};
 use duramen_types::Timestamp;
 
 use crate::entity::settings::has_keyed_ids;
-use crate::entity::{DEAD_LETTERS, NAME, SUBSCRIPTIONS, topic_ttl_ms};
+use crate::entity::{DEAD_LETTERS, NAME, SUBSCRIPTIONS, topic_of, topic_ttl_ms};
 use crate::message::{Message, recipients};
 use crate::rules::evaluate::Sources;
-use crate::rules::{Cache, apply, format};
+use crate::rules::store::checked_label;
+use crate::rules::{Cache, apply, format, text};
 
 /// Returns the language of Service Bus's rules, which the broker of every node needs.
 pub fn rule_language(env: &Env) -> Arc<dyn RuleLanguage> {
@@ -54,6 +55,29 @@ impl RuleLanguage for Language {
         crate::rules::check(&rule.text)
     }
 
+    fn check_size(&self, rules: &[Rule]) -> Result<(), String> {
+        crate::rules::check_size(rules.iter().map(|it| it.text.as_str()))
+    }
+
+    fn store(
+        &self,
+        queue: &str,
+        settings: &Settings,
+        (name, text): (&str, &str),
+    ) -> Result<String, String> {
+        if !queue.contains(SUBSCRIPTIONS) || queue.ends_with(DEAD_LETTERS) {
+            return Err(format!(
+                "only a queue named TOPIC{SUBSCRIPTIONS}NAME has rules; others have a filter"
+            ));
+        }
+        let label = checked_label(settings, name, &text::parse(text)?);
+        label.map(|(_, value)| value).map_err(|failure| failure.text)
+    }
+
+    fn show(&self, stored: &str) -> String {
+        text::show(stored)
+    }
+
     fn select(&self, topic: &Topic, candidate: &Candidate<'_>, work: &mut usize) -> Selected {
         let Candidate { queue, record, append_time, .. } = *candidate;
         if recipients::is_marked(record) {
@@ -74,6 +98,14 @@ impl RuleLanguage for Language {
             }
         }
         selected
+    }
+
+    fn unmark(&self, queue: &str, topic: &str, record: &mut PlainRecord) {
+        // A dead letter that is sent back is only for its own subscription.
+        let entity = queue.strip_suffix(DEAD_LETTERS).unwrap_or(queue);
+        if topic != topic_of(entity) && topic != topic_of(&format!("{entity}{DEAD_LETTERS}")) {
+            recipients::unmark(record);
+        }
     }
 
     fn open(&self, state: &State, topic: &Topic) -> Readdress {

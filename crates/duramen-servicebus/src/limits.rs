@@ -62,6 +62,9 @@ pub(crate) const WAITING_BYTES: usize = 256 << 10;
 /// Memory of the parsed rules that a node keeps: about 15,000 ordinary ones.
 pub(crate) const PARSED_RULES_BYTES_MAX: usize = 16 << 20;
 
+/// Tokens and compared properties in the rules of one queue. They take a third of a node's parsed rules.
+pub(crate) const RULE_PARTS_MAX: usize = 20_000;
+
 /// Memory of a parsed token of a rule, without its text.
 pub(crate) const RULE_PART_BYTES: usize = 256;
 

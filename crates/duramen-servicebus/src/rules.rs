@@ -10,6 +10,7 @@ pub(crate) mod store;
 mod system;
 #[cfg(test)]
 mod tests;
+pub(crate) mod text;
 mod tokens;
 
 use duramen_broker::PlainRecord;
@@ -115,6 +116,17 @@ impl Rules {
 pub(crate) fn check(text: &str) -> Result<(), String> {
     let rule = serde_json::from_str(text).map_err(|error| error.to_string())?;
     Program::of("", &rule).map(drop)
+}
+
+/// Checks that a node can keep the parsed rules of a queue. It would otherwise parse them for each message.
+pub(crate) fn check_size<'a>(texts: impl Iterator<Item = &'a str>) -> Result<(), String> {
+    let rules = texts.filter_map(|text| serde_json::from_str(text).ok());
+    let parts: usize = rules.map(|rule| count_parts(&rule)).sum();
+    if parts > limits::RULE_PARTS_MAX {
+        let most = limits::RULE_PARTS_MAX;
+        return Err(format!("the rules of a queue may have {most} names, values and operators"));
+    }
+    Ok(())
 }
 
 /// Returns the number of a rule's tokens and compared properties.

@@ -9,6 +9,9 @@ pub const PREFIX: &str = "label.";
 /// Size of all labels of one topic or queue. Every node keeps all labels in memory.
 pub const BYTES_MAX: usize = 32 << 10;
 
+/// From feature level 14, the rules of a queue have this size of their own: 2,000 ordinary ones.
+pub const RULES_BYTES_MAX: usize = 512 << 10;
+
 /// The memory of a label besides its key and its value.
 pub const OVERHEAD_BYTES: usize = 64;
 
@@ -51,6 +54,12 @@ pub fn without_secret<'a>(key: &str, value: &'a str) -> &'a str {
 /// Returns the size of the labels among some settings.
 #[must_use]
 pub fn bytes(settings: &BTreeMap<String, String>) -> usize {
-    let labels = settings.iter().filter(|(key, _)| is_label(key));
+    bytes_with_prefix(settings, PREFIX)
+}
+
+/// Returns the size of the labels whose keys have a prefix.
+#[must_use]
+pub fn bytes_with_prefix(settings: &BTreeMap<String, String>, prefix: &str) -> usize {
+    let labels = settings.iter().filter(|(key, _)| key.starts_with(prefix));
     labels.map(|(key, value)| OVERHEAD_BYTES + key.len() + value.len()).sum()
 }

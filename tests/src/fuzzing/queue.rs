@@ -69,7 +69,9 @@ fn backup_page(page: &[u8]) -> Verdict {
         level: duramen_types::FeatureLevel::NEWEST,
     };
     let (empty, topic) = (Ledgers::default(), Destination { topic: TopicId::NIL, partitions: 9 });
-    match empty.import_ledger(target, page).or_else(|_| empty.import_outputs(page, |_| Some(topic)))
+    match empty
+        .import_ledger(target, page)
+        .or_else(|_| empty.import_outputs(page, target.level, |_| Some(topic)))
     {
         Ok(entry) if Ledgers::decode(&entry).is_err() => Verdict::Broken("the entry is invalid"),
         result => verdict(PageOutline::of(page).is_ok() && result.is_ok()),

@@ -8,7 +8,8 @@ use duramen_auth::{
 };
 use duramen_broker::{
     BrokerError, Credential, FetchLimits, OutputTopic, PartitionName, PeekRequest, PlainRecord,
-    Position, ProducePayload, ProduceRequest, QueueEdit, ReceiveRequest, Received, Session,
+    Position, PrivateBatches, ProducePayload, ProduceRequest, QueueEdit, ReceiveRequest, Received,
+    Session,
 };
 use duramen_metadata::TopicRequest;
 use duramen_net::{Account, Remote};
@@ -73,7 +74,15 @@ async fn call(node: &Node, session: &Session, name: &str) -> Result<(), BrokerEr
             let name = PartitionName { topic, topic_id, partition, metadata_index };
             let wanted = FetchLimits { bytes_max: 1 << 20, ..FetchLimits::default() };
             let account = Account::open(node.broker.client_memory());
-            log.fetch_anywhere(session, (&name, Position::First), wanted, &account).await.map(drop)
+            log.fetch_anywhere(
+                session,
+                (&name, Position::First),
+                wanted,
+                PrivateBatches::Hidden,
+                &account,
+            )
+            .await
+            .map(drop)
         }
         "peek" => {
             let request = PeekRequest { messages_max: 1, ..PeekRequest::default() };

@@ -362,6 +362,9 @@ impl<'a> Target<'a> {
         if local.find_by_id(self.id)?.topic.name == SCHEMAS_TOPIC && has_modes(batch) {
             local.metadata().state().require(FeatureLevel::EIGHT)?;
         }
+        if header.attributes.is_private() {
+            local.metadata().state().require(FeatureLevel::FOURTEEN)?;
+        }
         if header.attributes.is_log_append_time() {
             local.metadata().state().require(FeatureLevel::EIGHT)?;
         } else if is_whole {
@@ -398,7 +401,7 @@ impl<'a> Target<'a> {
             Some(ledger) => {
                 ledgers.import_ledger(ImportTarget { ledger, end_offset, level }, &page)
             }
-            None => ledgers.import_outputs(&page, |name| {
+            None => ledgers.import_outputs(&page, level, |name| {
                 let topic = local.find_topic(name, TopicId::NIL).ok()?;
                 let partitions = u32::try_from(topic.partitions.len()).ok()?;
                 topic.restored_from().map(|_| Destination { topic: topic.id, partitions })

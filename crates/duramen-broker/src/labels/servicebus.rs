@@ -5,10 +5,12 @@
 
 use duramen_auth::Owner;
 use duramen_env::planted::{Planted, is_planted};
+use duramen_metadata::aliases::align_forwarding;
 pub use duramen_metadata::aliases::{
     CONVERTED, DEAD_LETTERS, FORWARD, RULE, SUBSCRIPTIONS, name_of, topic_of,
 };
 use duramen_metadata::{DEAD_TOPIC, Queue, QueueChange, Settings, State, Topic, dead_topic};
+use duramen_queue::keys;
 use duramen_types::label;
 use serde_json::Value;
 
@@ -36,11 +38,15 @@ fn has_action(settings: &Settings) -> bool {
     })
 }
 
-/// Returns the topic to which the labels of a queue write.
+fn forwards(settings: &Settings) -> bool {
+    settings.contains_key(FORWARD) || keys::forward_topic(settings).is_some()
+}
+
+/// Returns the topic to which the labels of a queue write. The setting `forward` has its own owner.
 fn destination(local: &ServingNode, queue: &str, settings: &Settings) -> Option<String> {
     match settings.get(FORWARD) {
         Some(path) => Some(topic_of(&name_of(&local.metadata().state(), path))),
-        None => has_action(settings).then(|| topic_of(queue)),
+        None => (has_action(settings) && !forwards(settings)).then(|| topic_of(queue)),
     }
 }
 
@@ -68,6 +74,7 @@ pub(crate) fn authorize_writes(
     let sets_action = has_action(&change.set);
     let is_affected = sets_action
         || touches(FORWARD)
+        || (change.writes_forwarding() && has_action(before))
         || touches(WRITES)
         || (sets_rule && before.contains_key(FORWARD));
     // A new owner of the dead letters must not resume suspended labels.
@@ -84,8 +91,9 @@ pub(crate) fn authorize_writes(
     let mut after = before.clone();
     after.retain(|key, _| !change.unset.contains(key));
     after.extend(change.set.clone());
+    align_forwarding(&local.metadata().state(), &mut after, change);
     let own = topic_of(&change.name);
-    if sets_action && !after.contains_key(FORWARD) {
+    if sets_action && !forwards(&after) {
         check_not_compacted(local, &own)?;
     }
     let is_operator = local.guard.is_enforced() && is_operator(local, caller);
@@ -135,6 +143,16 @@ pub(crate) fn authorize_diversion(
         return Ok(());
     }
     local.guard.authorize_quietly(caller, Operation::AlterConfigs, Resource::Topic(&topic.name))
+}
+
+/// Rejects a new status that would have no effect.
+pub(crate) fn check_status(before: &Settings, set: &Settings) -> Result<(), BrokerError> {
+    let is_valid = |it| matches!(it, "Active" | "Disabled" | "SendDisabled" | "ReceiveDisabled");
+    if changed(before, set).any(|(key, value)| key == STATUS && !is_valid(value)) {
+        let rule = "must be Active, Disabled, SendDisabled or ReceiveDisabled";
+        return Err(BrokerError::invalid(STATUS, rule));
+    }
+    Ok(())
 }
 
 /// Whether the status of an entity forbids `Send` or `Receive`.
@@ -196,7 +214,7 @@ fn creator_of<'a>(state: &'a State, topic: &str) -> Option<&'a Owner> {
 /// Describes the labels of a queue that were never checked, or that are suspended and why.
 pub(crate) fn report(local: &ServingNode, queue: &Queue) -> Option<(String, Option<String>)> {
     let topic = destination(local, &queue.name, &queue.settings)?;
-    let forwards = queue.settings.contains_key(FORWARD);
+    let forwards = forwards(&queue.settings);
     let refusal = if !may_write(local, queue, &topic) {
         Some("its author is not known to have Write on that topic".to_owned())
     } else if !forwards && let Err(error) = check_not_compacted(local, &topic) {

@@ -11,7 +11,7 @@ use duramen_types::{FeatureLevel, Offset, PartitionId, TopicId};
 use tokio::time::Instant;
 
 use super::Log;
-use super::fetch::{FetchLimits, PartitionName, Reader};
+use super::fetch::{FetchLimits, PartitionName, PrivateBatches, Reader};
 use super::produce::{ProducePayload, ProduceRequest, effective_timeout};
 use crate::access::authorize::{Caller, Operation};
 use crate::access::serving_node::{ResolvedPartition, ServingNode};
@@ -66,9 +66,10 @@ impl Log {
         session: &Session,
         start: (&PartitionName, Position),
         wanted: FetchLimits,
+        private: PrivateBatches,
         account: &Account,
     ) -> Result<Fetched, BrokerError> {
-        let reading = self.fetch_unmetered(session, start, wanted, account);
+        let reading = self.fetch_unmetered(session, start, wanted, private, account);
         let read =
             session.read(reading, |fetched| fetched.batches.iter().map(Bytes::len).sum()).await?;
         read.ok_or(BrokerError::ShuttingDown)
@@ -105,6 +106,7 @@ impl Log {
         caller: &Caller,
         (name, mut position): (&PartitionName, Position),
         wanted: FetchLimits,
+        private: PrivateBatches,
         account: &Account,
     ) -> Result<Fetched, BrokerError> {
         let local = self.gate.admit_user(caller)?;
@@ -112,7 +114,7 @@ impl Log {
         local.authorize_topic(caller, Operation::Read, &name.topic, name.topic_id)?;
         let found = find(local, &name.topic, name.topic_id, name.partition).await?;
         if !is_forwarded(local, &found) {
-            let reader = Reader::open(self, local, &found)?;
+            let reader = Reader::open(self, local, &found)?.with_private(private);
             let fetched =
                 reader.fetch(reader.locate(position).await?.offset, wanted, account).await?;
             return Ok(fetched.cut(wanted.most_bytes())?.0);
@@ -138,6 +140,7 @@ impl Log {
                 Answer::Unstable(fetched, count) => (fetched, count),
                 _ => return Err(BrokerError::UnexpectedAnswer),
             };
+            private.apply(&mut fetched.batches);
             fetched.stability.last_stable_offset = fetched.high_watermark;
             fetched.stability.high_watermark = fetched.high_watermark.saturating_add(unstable);
             needed = fetched.batches.iter().map(Bytes::len).sum();

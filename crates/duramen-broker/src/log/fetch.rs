@@ -5,6 +5,7 @@ mod disk;
 mod rack;
 mod tiered;
 mod timestamp;
+mod visibility;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +28,7 @@ pub(super) use self::ahead::ReadsAhead;
 use self::ahead::Wanted;
 pub(super) use self::disk::DiskReads;
 use self::rack::Role;
+pub use self::visibility::{Isolation, PrivateBatches};
 use super::Log;
 use super::partition::WriteQueue;
 use crate::access::serving_node::{ResolvedPartition, ServingNode};
@@ -35,20 +37,6 @@ use crate::compute::ComputeSlots;
 use crate::error::BrokerError;
 use crate::forward::values::{Fetched, Position, Stability};
 use crate::{limits, metrics};
-
-/// What a reader sees of transactions.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Isolation {
-    /// The last stable offset takes the place of the high watermark. Markers and aborted batches are
-    /// replaced with empty batches.
-    #[default]
-    Filtered,
-    /// The last stable offset takes the place of the high watermark. The client skips markers and
-    /// aborted batches (Kafka's `read_committed`).
-    Committed,
-    /// All batches (Kafka's `read_uncommitted`).
-    Uncommitted,
-}
 
 /// The partition to read.
 #[derive(Clone, Debug)]
@@ -150,6 +138,7 @@ pub struct Reader {
     topic_id: TopicId,
     term: Term,
     isolation: Isolation,
+    private: PrivateBatches,
     checksums: Checksums,
     role: Role,
     ahead: Option<Arc<ReadsAhead>>,
@@ -184,6 +173,7 @@ impl Reader {
             topic_id: id.topic,
             term,
             isolation: Isolation::default(),
+            private: PrivateBatches::Hidden,
             checksums: Checksums::default(),
             role: Role::Leader,
             ahead: None,
@@ -194,6 +184,10 @@ impl Reader {
 
     pub(crate) fn with_isolation(self, isolation: Isolation) -> Self {
         Self { isolation, ..self }
+    }
+
+    pub(super) fn with_private(self, private: PrivateBatches) -> Self {
+        Self { private, ..self }
     }
 
     /// Lets each large read of old records start the next one.
@@ -221,6 +215,16 @@ impl Reader {
 
     /// Reads batches that this reader may see.
     pub(crate) async fn read_visible(
+        &self,
+        offset: Offset,
+        bytes_max: u64,
+    ) -> Result<FetchedBatches, BrokerError> {
+        let mut read = self.read_isolated(offset, bytes_max).await?;
+        self.private.apply(&mut read.batches);
+        Ok(read)
+    }
+
+    async fn read_isolated(
         &self,
         offset: Offset,
         bytes_max: u64,

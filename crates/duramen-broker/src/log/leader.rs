@@ -10,7 +10,7 @@ use duramen_queue::keys::rejects_overflow;
 use duramen_types::{Offset, TopicPartition};
 
 use super::Log;
-use super::fetch::{FetchLimits, Reader};
+use super::fetch::{FetchLimits, PrivateBatches, Reader};
 use super::partition::WriteQueue;
 use crate::access::authorize::Caller;
 use crate::access::serving_node::ServingNode;
@@ -133,7 +133,9 @@ impl Log {
         let wanted = FetchLimits { bytes_max, ..FetchLimits::default() };
         // The calling node has charged the memory to its client.
         let account = Account::open(&ClientMemory::new(usize::MAX));
-        let fetched = self.reader_of(local, id)?.fetch(offset, wanted, &account).await?;
+        // The calling node knows whether its client may see private batches.
+        let reader = self.reader_of(local, id)?.with_private(PrivateBatches::Shown);
+        let fetched = reader.fetch(offset, wanted, &account).await?;
         let (fetched, _) = fetched.cut(wanted.most_bytes())?;
         Ok(match fetched.unstable_offsets() {
             0 => Answer::Fetched(fetched),

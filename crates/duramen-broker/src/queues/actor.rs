@@ -63,6 +63,8 @@ impl Queues {
             }
             _ => 0,
         };
+        // A call that exceeds the whole share would never get its turn.
+        let bytes = bytes.min(self.shared.call_bytes_max);
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         let bytes = Arc::clone(&self.shared.call_bytes).try_acquire_many_owned(bytes);
         let (reply, answer) = oneshot::channel();

@@ -16,6 +16,7 @@ use duramen_types::{FeatureLevel, QueueId, label};
 
 use super::courier::{Duty, needs_courier};
 use super::lifetime::note_definition;
+use super::shown_settings::needs_level_fourteen;
 use super::sources::{OpenQueue, Source, authorize_definition};
 use super::{Queues, owners};
 use crate::access::authorize::{Caller, Operation, Resource};
@@ -99,7 +100,7 @@ impl Queues {
     pub async fn create_queue(
         &self,
         session: &Session,
-        edit: QueueEdit,
+        mut edit: QueueEdit,
         request_id: u64,
     ) -> Result<QueueDefinition, BrokerError> {
         let local = self.gate.admit(session, Operation::Create, Resource::Queue(&edit.name))?;
@@ -112,10 +113,12 @@ impl Queues {
         if local.metadata().state().queues().get(&edit.name).is_some() {
             try_catch_up(local).await;
         }
+        self.store_rules(&mut edit, &Settings::new())?;
         let mut change =
             self.plan(session, &edit, QueueId::new(self.or_random(request_id))).await?;
         // A backup may have any label, and a restore of a queue without topics cannot be recognized.
         if !change.topics.is_empty() && !labels::is_restore(local, session, &change) {
+            labels::servicebus::check_status(&Settings::new(), &change.set)?;
             labels::amqp::translate(&Settings::new(), &mut change, local.metadata().level())?;
         }
         labels::servicebus::authorize_writes(local, session, &Queue::default(), &mut change)?;
@@ -155,7 +158,7 @@ impl Queues {
     pub async fn alter_known_queue(
         &self,
         session: &Session,
-        edit: QueueEdit,
+        mut edit: QueueEdit,
     ) -> Result<QueueDefinition, BrokerError> {
         let operation = edit.operation();
         if operation == Operation::AlterConfigs && !edit.topics.is_empty() {
@@ -163,7 +166,9 @@ impl Queues {
         }
         let OpenQueue { local, queue: old, .. } =
             self.open_queue(session, operation, &edit.name).await?;
+        self.store_rules(&mut edit, &old.settings)?;
         let mut change = self.plan(session, &edit, old.id).await?;
+        labels::servicebus::check_status(&old.settings, &change.set)?;
         labels::amqp::translate(&old.settings, &mut change, local.metadata().level())?;
         labels::servicebus::authorize_writes(local, session, &old, &mut change)?;
         note_definition(local, &old, &mut change);
@@ -362,9 +367,7 @@ impl Queues {
             }
             super::sessions::check_partitions(&local.metadata().state(), queue)?;
         }
-        if queue.settings.contains_key(keys::FORWARD.name())
-            || duramen_queue::NODE_SETTINGS.iter().any(|it| queue.settings.contains_key(it.name))
-        {
+        if queue.settings.keys().chain(&edit.unset).any(|key| needs_level_fourteen(key)) {
             local.metadata().state().require(FeatureLevel::FOURTEEN)?;
         }
         let sets_push = edit.set.contains_key(label::PUSH_ENDPOINT);

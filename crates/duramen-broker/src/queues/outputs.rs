@@ -108,7 +108,10 @@ async fn produce(
         produced => produced.map(|_| SendOutcome::Stored),
     };
     if let Err(error) = &outcome {
-        tracing::warn!(partition = %destination, %error, "could not send outputs yet");
+        // A full queue may hold its senders up for hours, and that is no fault.
+        if !matches!(error, BrokerError::QueueFull) {
+            tracing::warn!(partition = %destination, %error, "could not send outputs yet");
+        }
         tokio::time::sleep(error.retry_after().max(limits::OUTPUT_RETRY)).await;
     }
     outcome.unwrap_or(SendOutcome::Failed)

@@ -1,5 +1,7 @@
 //! Checks and authorizes changes of a queue's rules, forwarding and dead-letter exchange.
 
+use std::collections::BTreeSet;
+
 use duramen_metadata::{DeadExchange, Queue};
 use duramen_queue::{Rule, keys};
 use duramen_topology::names;
@@ -50,7 +52,8 @@ impl Queues {
         let old = self.rules_of(before);
         let rules = self.rules_of(queue);
         let mut added = rules.clone().unwrap_or_default();
-        added.retain(|rule| !old.iter().flatten().any(|it| it == rule));
+        let known: BTreeSet<&Rule> = old.iter().flatten().collect();
+        added.retain(|rule| !known.contains(rule));
         let widens_rules = !added.is_empty() || (old.is_some() && rules.is_none());
         let differs =
             |key: &keys::Key<String>| key.text(&before.settings) != key.text(&queue.settings);
@@ -68,7 +71,7 @@ impl Queues {
             return Ok(());
         }
         self.check_exchange_exists(queue, edit)?;
-        added.iter().try_for_each(|rule| self.check_rule(rule))?;
+        self.check_rules(&added, rules.as_deref().unwrap_or_default())?;
         let Some(topic) = keys::forward_topic(&queue.settings) else { return Ok(()) };
         let mut makes_cycle = edit.topics.iter().any(|(name, weight)| name == topic && *weight > 0);
         if edit.set.contains_key(keys::FORWARD.name()) {
@@ -103,10 +106,16 @@ impl Queues {
         self.rules.as_ref().filter(|it| it.has_rules(queue)).map(|it| it.rules_of(queue))
     }
 
-    fn check_rule(&self, rule: &Rule) -> Result<(), BrokerError> {
+    fn check_rules(&self, added: &[Rule], all: &[Rule]) -> Result<(), BrokerError> {
         let Some(language) = &self.rules else { return Ok(()) };
-        language.check(rule).map_err(|error| {
-            BrokerError::invalid("rule", format!("{:?}: {}", shown(&rule.name), shown(&error)))
-        })
+        for rule in added {
+            language.check(rule).map_err(|error| {
+                BrokerError::invalid("rule", format!("{:?}: {}", shown(&rule.name), shown(&error)))
+            })?;
+        }
+        if added.is_empty() {
+            return Ok(());
+        }
+        language.check_size(all).map_err(|error| BrokerError::invalid("rule", error))
     }
 }

@@ -8,10 +8,10 @@ use duramen_auth::QuotaKind;
 use duramen_boxed::boxed;
 use duramen_env::Env;
 use duramen_env::panics::lock;
-use duramen_metadata::{Queue, State, Topic};
-use duramen_queue::{Candidate, Destination, Hop, Routes, Rule, Selected, Sponsor, keys};
+use duramen_metadata::{Queue, Settings, State, Topic};
+use duramen_queue::{Candidate, Hop, Routes, Rule, Selected, Sponsor, keys};
 use duramen_record::PlainRecord;
-use duramen_types::{FeatureLevel, PartitionId, TopicPartition};
+use duramen_types::{FeatureLevel, PartitionId, TopicId, TopicPartition};
 
 use super::sources::OpenQueue;
 use super::view::View;
@@ -47,8 +47,27 @@ pub trait RuleLanguage: std::fmt::Debug + Send + Sync {
     /// What is wrong with it.
     fn check(&self, rule: &Rule) -> Result<(), String>;
 
+    /// Checks all rules of a queue that gets a new one.
+    ///
+    /// # Errors
+    /// The limit that they exceed together.
+    fn check_size(&self, rules: &[Rule]) -> Result<(), String>;
+
+    /// Returns the stored form of a rule that a user has given with its name and its text.
+    ///
+    /// # Errors
+    /// Why a queue with this name and these settings cannot have it.
+    fn store(&self, queue: &str, settings: &Settings, rule: (&str, &str))
+    -> Result<String, String>;
+
+    /// Returns a stored rule as a text for [`Self::store`].
+    fn show(&self, stored: &str) -> String;
+
     /// See [`Routes::select`].
     fn select(&self, topic: &Topic, candidate: &Candidate<'_>, work: &mut usize) -> Selected;
+
+    /// See [`Routes::unmark`]. The topic is not the one of the record.
+    fn unmark(&self, queue: &str, topic: &str, record: &mut PlainRecord);
 
     /// Prepares to forward to a topic.
     fn open(&self, state: &State, topic: &Topic) -> Readdress;
@@ -144,17 +163,24 @@ impl Routes for View {
         }
     }
 
+    fn unmark(&self, queue: &str, topic: &str, record: &mut PlainRecord) {
+        if let Some(language) = &self.queues.rules
+            && self.own_topic().is_none_or(|own| own.name != topic)
+        {
+            language.unmark(queue, topic, record);
+        }
+    }
+
     fn charge_rules(&self, queue: &str, requests: usize) -> Duration {
         let Some(owner) = self.caller_of(Sponsor::Rules(queue)) else { return Duration::ZERO };
         let debt = self.local.guard.charge(&owner, QuotaKind::Requests, requests as u64);
         debt.saturating_sub(limits::COPY_DEBT)
     }
 
-    fn topic_for_copies(&self, queue: &str) -> Option<Destination> {
-        // In a compacted topic, a copy would replace a value, or be removed before it is received.
+    fn topic_for_copies(&self, queue: &str) -> Option<TopicId> {
+        // In a compacted topic, a copy could be removed before it is received.
         let topic = self.own_topic().filter(|it| it.compaction().is_none())?;
-        servicebus::may_write(&self.local, &*self.queue(queue)?, &topic.name)
-            .then(|| destination(&topic))
+        servicebus::may_write(&self.local, &*self.queue(queue)?, &topic.name).then_some(topic.id)
     }
 
     fn next_hop(&self, queue: &str, topic: &str) -> Result<Hop<'_>, String> {

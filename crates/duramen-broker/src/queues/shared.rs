@@ -23,6 +23,7 @@ pub(crate) struct NodeQueues {
     pub(super) cache: Arc<CacheMemory>,
     /// Limits the bytes of calls that wait for a dispatcher.
     pub(super) call_bytes: Arc<Semaphore>,
+    pub(super) call_bytes_max: usize,
     /// The partitions with ledgers that are known to have their rules and forwarding.
     pub(super) prepared: Mutex<BTreeSet<TopicPartition>>,
     /// The requests that wait for the reply of a worker, each with its topic.
@@ -34,6 +35,7 @@ impl NodeQueues {
         Self {
             cache: Arc::new(CacheMemory::new(memory.queue_cache_bytes())),
             call_bytes: Arc::new(Semaphore::new(memory.queue_call_bytes())),
+            call_bytes_max: memory.queue_call_bytes(),
             requests: Mutex::default(),
             prepared: Mutex::default(),
         }

@@ -5,7 +5,6 @@ use std::ops::Range;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::task::Poll;
-use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_auth::{Owner, QuotaKind};
@@ -13,8 +12,8 @@ use duramen_env::panics::lock;
 use duramen_log::LogError;
 use duramen_metadata::{Queue, dead_topic};
 use duramen_queue::{
-    Definitions, Destination, Now, Partition, Policy, QueueError, ReadError, Sponsor, Start,
-    StoredBatches, Ticket,
+    Admission, Definitions, Destination, Now, Partition, Policy, QueueError, ReadError, Sponsor,
+    Start, StoredBatches, Ticket,
 };
 use duramen_raft::RaftGroup;
 use duramen_types::{
@@ -256,29 +255,26 @@ impl Partition for View {
         owner.as_ref().map(Owner::encode).unwrap_or_default().into()
     }
 
-    fn copy_delay(&self, sponsor: Sponsor<'_>, topic: &str) -> Option<Duration> {
+    fn admit_copy(&self, sponsor: Sponsor<'_>, topic: &str) -> Admission {
         // The copy passes through this partition's log, and must not use up the reserve.
         if !self.local.host.may_lead_records(&self.group) {
-            return Some(Duration::MAX);
+            return Admission::DiskFull;
         }
-        let caller = self.caller_of(sponsor);
-        if let Sponsor::Owner(name) = sponsor {
-            // The dispatcher may still have the topic of the previous owner.
-            self.queue(name).filter(|queue| dead_topic(&queue.settings) == Some(topic))?;
+        // The dispatcher may still have the topic of the previous owner.
+        if let Sponsor::Owner(name) = sponsor
+            && self.queue(name).is_none_or(|queue| dead_topic(&queue.settings) != Some(topic))
+        {
+            return Admission::Denied;
         }
-        let (Some(caller), guard) = (caller, &self.local.guard) else {
-            return Some(Duration::ZERO);
-        };
-        if !matches!(sponsor, Sponsor::Forward(_) | Sponsor::Rules(_)) {
-            guard.authorize(&caller, Operation::Write, Resource::Topic(topic)).ok()?;
+        let Some(caller) = self.caller_of(sponsor) else { return Admission::Now };
+        if authorize_copy(&self.local, &caller, sponsor, topic).is_err() {
+            return Admission::Denied;
         }
-        if matches!(sponsor, Sponsor::Return(..)) {
-            guard.authorize(&caller, Operation::Describe, Resource::Queue(topic)).ok()?;
+        let debt = self.local.guard.charge(&caller, QuotaKind::ProduceBytes, 0);
+        if debt <= limits::COPY_DEBT {
+            return Admission::Now;
         }
-        if let Sponsor::Job(queue, _) | Sponsor::Return(queue, _) = sponsor {
-            guard.authorize(&caller, Operation::Read, Resource::Queue(queue)).ok()?;
-        }
-        Some(guard.charge(&caller, QuotaKind::ProduceBytes, 0).saturating_sub(limits::COPY_DEBT))
+        Admission::After(debt.saturating_sub(limits::COPY_DEBT))
     }
 
     fn charge_copy(&self, sponsor: Sponsor<'_>, bytes: usize) {
@@ -286,4 +282,23 @@ impl Partition for View {
             self.local.guard.charge(&caller, QuotaKind::ProduceBytes, bytes as u64);
         }
     }
+}
+
+fn authorize_copy(
+    local: &ServingNode,
+    caller: &Caller,
+    sponsor: Sponsor<'_>,
+    topic: &str,
+) -> Result<(), BrokerError> {
+    let guard = &local.guard;
+    if !matches!(sponsor, Sponsor::Forward(_) | Sponsor::Rules(_)) {
+        guard.authorize(caller, Operation::Write, Resource::Topic(topic))?;
+    }
+    if matches!(sponsor, Sponsor::Return(..)) {
+        guard.authorize(caller, Operation::Describe, Resource::Queue(topic))?;
+    }
+    if let Sponsor::Job(queue, _) | Sponsor::Return(queue, _) = sponsor {
+        guard.authorize(caller, Operation::Read, Resource::Queue(queue))?;
+    }
+    Ok(())
 }

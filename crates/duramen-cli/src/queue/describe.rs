@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use duramen_client::{QueueDefinition, QueueDescription, QueuePartition, Timestamp};
+use duramen_client::{ConfigEntry, QueueDefinition, QueueDescription, QueuePartition, Timestamp};
 use duramen_command::connect::ClientArgs;
 use duramen_command::context::Context;
 use duramen_command::error::CliError;
@@ -41,10 +41,14 @@ pub(super) async fn run(args: &QueueArgs, context: &Context) -> Result<(), CliEr
     summary(&partitions).iter().try_for_each(|line| output::line(line))?;
     output::line("")?;
     let rows = definition.settings.into_iter().map(|entry| {
-        let origin = crate::topic::origin(&entry.name, entry.explicit.then_some("queue"));
+        let origin = crate::topic::origin(&entry.name, is_set(&entry).then_some("queue"));
         vec![entry.name, entry.value, origin.into(), entry.documentation]
     });
     table::print(&["KEY", "VALUE", "SET BY", "VALID VALUES"], rows.collect())
+}
+
+fn is_set(entry: &ConfigEntry) -> bool {
+    entry.explicit || entry.name.starts_with(duramen_queue::keys::RULE)
 }
 
 /// Returns the backlog and the number of messages in each state.
@@ -101,7 +105,7 @@ pub(super) fn topics_text(queue: &QueueDefinition) -> String {
 
 /// Formats the explicit settings, if there are any.
 pub(super) fn settings_text(queue: &QueueDefinition) -> Option<String> {
-    let explicit = queue.settings.iter().filter(|entry| entry.explicit);
+    let explicit = queue.settings.iter().filter(|entry| is_set(entry));
     joined(explicit.map(|entry| {
         format!("{}={}", entry.name, label::without_secret(&entry.name, &entry.value))
     }))

@@ -79,6 +79,29 @@ impl BackupAdmin {
         start: Start,
         max_bytes: u32,
     ) -> Result<v1::FetchResponse, ClientError> {
+        self.fetch_batches(partition, start, max_bytes, false).await
+    }
+
+    /// Like [`Self::fetch`], with the messages that the rules of queues have made for their own receivers.
+    ///
+    /// # Errors
+    /// The errors of [`Self::fetch`].
+    pub async fn fetch_for_backup(
+        &self,
+        partition: &NamedPartition,
+        start: Start,
+        max_bytes: u32,
+    ) -> Result<v1::FetchResponse, ClientError> {
+        self.fetch_batches(partition, start, max_bytes, true).await
+    }
+
+    async fn fetch_batches(
+        &self,
+        partition: &NamedPartition,
+        start: Start,
+        max_bytes: u32,
+        for_backup: bool,
+    ) -> Result<v1::FetchResponse, ClientError> {
         let call = self.call_leader("fetch batches", partition, |node, place| async move {
             let request = v1::FetchRequest {
                 topic: place.topic,
@@ -88,6 +111,7 @@ impl BackupAdmin {
                 position: Some(start.into()),
                 format: v1::FetchFormat::Batches.into(),
                 max_bytes,
+                for_backup,
                 ..v1::FetchRequest::default()
             };
             node.log().fetch(request).await
@@ -140,7 +164,9 @@ impl BackupAdmin {
     ) -> Result<v1::ExportLedgerResponse, ClientError> {
         let call = self.call_leader("export a ledger", partition, |node, place| async move {
             let (partition, queue, cursor) = (Some(place), queue.to_owned(), cursor.clone());
-            node.backup().export_ledger(v1::ExportLedgerRequest { partition, queue, cursor }).await
+            let request =
+                v1::ExportLedgerRequest { partition, queue, cursor, fetches_for_backup: true };
+            node.backup().export_ledger(request).await
         });
         Box::pin(call).await
     }

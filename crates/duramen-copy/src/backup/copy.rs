@@ -325,7 +325,8 @@ impl<'a> Copier<'a> {
         bytes: u32,
     ) -> Result<Vec<Batch>, CliError> {
         let offset = Offset::new(offset);
-        let data = match self.admin.fetch(partition, Start::Offset(offset), bytes).await {
+        let data = match self.admin.fetch_for_backup(partition, Start::Offset(offset), bytes).await
+        {
             Err(error) if error.code() == Some(ErrorCode::OffsetOutOfRange) => None,
             response => response?.data,
         };

@@ -156,7 +156,7 @@ fn drop_foreign_destinations(
         let spellings = [&path.to_ascii_lowercase(), path].map(|it| aliases::topic_of(it));
         forward = spellings.into_iter().find(|it| has(it) || exists(it));
         if !queue.contains(aliases::SUBSCRIPTIONS) {
-            settings.insert(aliases::CONVERTED.to_owned(), true.to_string());
+            settings.insert(aliases::CONVERTED.to_owned(), path.clone());
         }
     }
     // Forwarding waits for a missing topic, which may be restored later.
@@ -171,7 +171,7 @@ fn drop_foreign_destinations(
         ));
         settings.remove(key);
         if key == FORWARD.name() {
-            settings.retain(|label, _| !label.starts_with(aliases::FORWARD));
+            settings.remove(aliases::FORWARD);
         }
     }
 }

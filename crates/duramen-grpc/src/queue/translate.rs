@@ -4,13 +4,11 @@ use std::num::NonZeroU64;
 
 use duramen_broker::{
     BrokerError, Explained, JobRequest, MessageId, PeekPage, PeekRequest, QueueDefinition,
-    QueueEdit, Source,
+    QueueEdit, Queues, Source,
 };
 use duramen_proto::v1;
 use duramen_proto::v1::reset_queue_request::To;
-use duramen_queue::{
-    DeadCause, Job, JobAction, JobState, Peeked, SETTINGS, Start, Status, Summary,
-};
+use duramen_queue::{DeadCause, Job, JobAction, JobState, Peeked, Start, Status, Summary};
 use duramen_types::{Offset, PartitionId, Timestamp};
 use prost::Message;
 
@@ -37,18 +35,15 @@ pub(super) fn edit(request: v1::ChangeQueueRequest) -> QueueEdit {
 }
 
 /// Converts a queue with all settings and their documentation.
-pub(super) fn queue(mut definition: QueueDefinition) -> v1::Queue {
-    let settings = SETTINGS.map(|setting| {
-        let value = definition.settings.remove(setting.name);
-        v1::ConfigEntry {
-            name: setting.name.to_owned(),
-            explicit: value.is_some(),
-            value: value.unwrap_or_else(|| setting.default.to_owned()),
-            documentation: setting.expected.to_owned(),
-        }
+pub(super) fn queue(queues: &Queues, definition: QueueDefinition) -> v1::Queue {
+    let shown = queues.shown_settings(&definition.settings).into_iter().map(|it| v1::ConfigEntry {
+        name: it.name,
+        value: it.value,
+        explicit: it.is_explicit,
+        documentation: it.documentation.to_owned(),
     });
-    let labels = crate::translate::shown_labels(&definition.settings);
-    v1::Queue { settings: settings.into_iter().chain(labels).collect(), ..listed_queue(definition) }
+    let settings = shown.chain(crate::translate::shown_labels(&definition.settings)).collect();
+    v1::Queue { settings, ..listed_queue(definition) }
 }
 
 /// Converts a queue with only its explicit settings.

@@ -7,7 +7,7 @@ pub(super) mod messages;
 use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_broker::{BrokerError, QueueDefinition, Source};
-use duramen_queue::{SETTINGS, Summary};
+use duramen_queue::Summary;
 use duramen_report::objects::ConfigJson;
 use duramen_types::Timestamp;
 use futures::{StreamExt as _, stream};
@@ -149,16 +149,14 @@ fn topics(topics: Vec<(String, u32)>) -> Vec<QueueTopic> {
 
 pub(super) async fn get(context: Context, _: Nothing, _: Nothing) -> Reply<QueueJson> {
     let name: String = context.path("queue")?;
-    let (mut queue, _) = context.broker.queues().find_queue(&context.session, &name).await?;
+    let (queue, _) = context.broker.queues().find_queue(&context.session, &name).await?;
     let summaries = context.broker.queues().describe_queue(&context.session, &name).await?;
-    let settings = SETTINGS.map(|setting| {
-        let value = queue.settings.remove(setting.name);
-        ConfigJson {
-            name: setting.name.to_owned(),
-            explicit: value.is_some(),
-            value: value.unwrap_or_else(|| setting.default.to_owned()),
-            documentation: setting.expected.to_owned(),
-        }
+    let shown = context.broker.queues().shown_settings(&queue.settings);
+    let settings = shown.into_iter().map(|it| ConfigJson {
+        name: it.name,
+        value: it.value,
+        explicit: it.is_explicit,
+        documentation: it.documentation.to_owned(),
     });
     let argument = |(key, value): (String, _)| {
         Some((format!("x-{}", key.strip_prefix("label.amqp.x-")?), value))
@@ -167,7 +165,7 @@ pub(super) async fn get(context: Context, _: Nothing, _: Nothing) -> Reply<Queue
         name,
         arguments: queue.settings.into_iter().filter_map(argument).collect(),
         topics: topics(queue.topics),
-        settings: settings.into(),
+        settings: settings.collect(),
         job: JobJson::latest(&summaries),
         partitions: summaries.into_iter().map(partition).collect(),
     })

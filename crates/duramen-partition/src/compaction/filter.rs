@@ -95,6 +95,10 @@ impl Filter {
             {
                 continue;
             }
+            // A record that readers do not see must not replace one that they see.
+            if batch.header().attributes.is_private() {
+                continue;
+            }
             let payload = batch.payload(limits::COMPACTION_BATCH_BYTES_MAX)?;
             *opened += payload.len().saturating_sub(batch.bytes().len()) as u64;
             for record in batch.records(&payload) {

@@ -189,6 +189,10 @@ impl World {
 
     fn produce(&mut self) {
         let batches: Vec<_> = (0..=self.draw(3)).map(|_| self.batch()).collect();
+        self.append(&batches);
+    }
+
+    fn append(&mut self, batches: &[Bytes]) {
         let batches = Batches::parse(batches.concat().into()).unwrap();
         let (log, term) = (&self.members[0].log, Term::new(1));
         let frame = NewFrame {
@@ -340,6 +344,27 @@ fn deleted_keys_return_if_the_leader_ignores_lagging_replicas() {
         world.members.iter().any(|member| records(&member.frames()) != expected)
     };
     assert!((0..100).any(has_wrong_table));
+}
+
+#[test]
+fn private_record_replaces_no_value() {
+    let builder = || {
+        let mut builder = BatchBuilder::new(Compression::None);
+        let record = RecordRef { key: Some(b"k"), value: Some(b"v"), ..RecordRef::default() };
+        builder.append(record, [].into_iter()).unwrap();
+        builder
+    };
+    let (id, epoch) = (ProducerId::new(1), ProducerEpoch::ZERO);
+    let stamp = ProducerStamp { id, epoch, base_sequence: Sequence::ZERO };
+    let mut world = World::new(1);
+    world.append(&[builder().finish(None).unwrap()]);
+    world.append(&[builder().finish(None).unwrap()]);
+    world.append(&[builder().finish_private(stamp).unwrap()]);
+    let member = &world.members[0];
+    member.log.roll().unwrap();
+    let plan = CompactionPlan { end: member.log.end_offset(), ..CompactionPlan::default() };
+    assert!(member.compact(plan, 100).unwrap());
+    assert_eq!(records(&member.frames()).into_keys().collect::<Vec<_>>(), [1, 2]);
 }
 
 #[test]

@@ -1537,6 +1537,10 @@ pub struct ExportLedgerRequest {
     /// Empty for the first page; otherwise the cursor of the previous response.
     #[prost(bytes = "bytes", tag = "3")]
     pub cursor: ::prost::bytes::Bytes,
+    /// Whether the caller fetches the partition with `for_backup`. Otherwise, the call fails for a queue
+    /// whose rules can make several messages of one record, because the backup would lack some.
+    #[prost(bool, tag = "4")]
+    pub fetches_for_backup: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExportLedgerResponse {
@@ -2219,6 +2223,10 @@ pub struct FetchRequest {
     /// `nearer_node`, and a follower in this rack serves the stream. After an error, ask the leader.
     #[prost(string, tag = "10")]
     pub rack: ::prost::alloc::string::String,
+    /// Only for Fetch. Also returns the messages that the rules of queues have made for their own
+    /// receivers. Other readers skip the offsets of these.
+    #[prost(bool, tag = "11")]
+    pub for_backup: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FetchResponse {

@@ -149,10 +149,15 @@ impl Ledgers {
                     break;
                 }
                 let payload = source(place.entry)?.unwrap_or_default();
-                for record in
+                for output in
                     EntryContents::decode(&payload)?.outputs.get(&to).into_iter().flatten()
                 {
-                    Item::Output(&encode_record(record)?).write(&mut page)?;
+                    let record = encode_record(&output.record)?;
+                    if output.is_private {
+                        Item::PrivateOutput(&record).write(&mut page)?;
+                    } else {
+                        Item::Output(&record).write(&mut page)?;
+                    }
                 }
                 memory += place.bytes as usize;
                 read_bytes += payload.len();

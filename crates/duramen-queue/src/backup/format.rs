@@ -38,6 +38,8 @@ pub(super) enum Item<'a> {
     Mark(MarkBlock),
     /// Follows `Begin`. Needs feature level 14.
     Routing(Box<Routing>),
+    /// Like `Output`, for a private batch. Needs feature level 14.
+    PrivateOutput(&'a [u8]),
 }
 
 impl Item<'_> {

@@ -85,7 +85,7 @@ impl Ledgers {
                 (Item::Record(..) | Item::Error(_), Some(offset)) if !is_new(offset) => {}
                 (Item::Record(append_time, bytes), Some(offset)) => {
                     let record = PlainRecord { offset, ..decode_record(bytes, &mut memory)? };
-                    write(restore_copy(StoredRecord { record, append_time }, target.level)?);
+                    write(restore_copy(record, append_time, target.level)?);
                 }
                 (Item::Error(text), Some(offset)) => {
                     let text = &text[..text.floor_char_boundary(limits::ERROR_TEXT_BYTES_MAX)];
@@ -117,6 +117,7 @@ impl Ledgers {
     pub fn import_outputs(
         &self,
         mut page: &[u8],
+        level: FeatureLevel,
         find: impl Fn(&str) -> Option<Destination>,
     ) -> Result<Vec<u8>, PageError> {
         let Some(Item::Destination { topic, partition, number }) = next_item(&mut page)? else {
@@ -134,9 +135,17 @@ impl Ledgers {
         require(self.outbox.bytes <= 2 * limits::OUTBOX_BYTES_MAX, "there are too many outputs")?;
         let (mut entry, mut memory) = (Encoder::default(), 0);
         while let Some(item) = next_item(&mut page)? {
-            let Item::Output(bytes) = item else { return Err(MISPLACED) };
-            let record = Box::new(decode_record(bytes, &mut memory)?);
-            entry.push(Change::Route(to, RouteChange::Output(record)));
+            let change = match item {
+                Item::Output(bytes) => {
+                    RouteChange::Output(decode_record(bytes, &mut memory)?.into())
+                }
+                Item::PrivateOutput(bytes) => {
+                    require(level >= FeatureLevel::FOURTEEN, "rules need feature level 14")?;
+                    RouteChange::PrivateOutput(decode_record(bytes, &mut memory)?.into())
+                }
+                _ => return Err(MISPLACED),
+            };
+            entry.push(Change::Route(to, change));
         }
         Ok(entry.finish())
     }
@@ -174,7 +183,12 @@ fn check_state(state: State, level: FeatureLevel) -> Result<(), PageError> {
     }
 }
 
-fn restore_copy(copy: StoredRecord, level: FeatureLevel) -> Result<LedgerChange, PageError> {
+fn restore_copy(
+    record: PlainRecord,
+    append_time: Timestamp,
+    level: FeatureLevel,
+) -> Result<LedgerChange, PageError> {
+    let copy = StoredRecord { record, append_time, is_private: false };
     require(
         copy.record.memory_bytes() <= limits::message_bytes_max(level),
         "a record is too large",

@@ -32,6 +32,7 @@ impl PageOutline {
                 Item::Destination { topic, .. } => destination = Some(topic.to_owned()),
                 Item::Error(_)
                 | Item::Output(_)
+                | Item::PrivateOutput(_)
                 | Item::State(..)
                 | Item::Mark(_)
                 | Item::Routing(_) => {}

@@ -92,13 +92,13 @@ impl Messages {
     }
 
     fn examine_one(&mut self, round: &mut Round<'_>, offset: Offset) -> Result<(), ReadError> {
-        match round.records.record(round.partition, offset)? {
+        match round.records.record(round.partition, offset, self.owner())? {
             Found::Trimmed => self.end(round, offset, End::Trimmed),
             Found::Skipped => self.end(round, offset, End::Filtered),
             Found::TooLarge => {
                 self.dead_letter(round, offset, Message::default(), DeadCause::TooLarge)
             }
-            Found::Record(stored) if !round.matches(&self.policy.filter, &stored.record) => {
+            Found::Record(stored) if !round.passes(&self.policy.filter, &stored) => {
                 self.end(round, offset, End::Filtered);
             }
             Found::Record(stored) => self.open(round, stored),
@@ -194,6 +194,7 @@ impl Messages {
         let frontier = self.ledger.frontier;
         let first = frontier.saturating_sub(limits::DUPLICATE_RECORDS_MAX);
         let first = first.max(self.ledger.origin.offset).max(round.offsets.start);
+        let owner = self.owner();
         let duplicates = match &mut self.index.duplicates {
             Some(duplicates) => duplicates,
             None => {
@@ -215,8 +216,9 @@ impl Messages {
             && round.has_budget(Phase::Prepare)
             && round.load_or_wait(duplicates.next)
         {
-            if let Found::Record(stored) = round.records.record(round.partition, duplicates.next)?
-                && round.matches(&self.policy.filter, &stored.record)
+            if let Found::Record(stored) =
+                round.records.record(round.partition, duplicates.next, owner)?
+                && round.passes(&self.policy.filter, &stored)
             {
                 duplicates.insert_examined(&stored, &self.ledger.marks);
             }

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use duramen_record::PlainRecord;
 use duramen_types::{Offset, Timestamp};
 
 use super::messages::Messages;
@@ -39,6 +40,28 @@ impl Messages {
     /// Whether a message must not be delivered. A redrive overrides the time to live.
     pub(super) fn is_expired(&self, stored: &StoredRecord, message: &Message, now: Now) -> bool {
         message.redrives == 0 && self.is_over(stored.record.offset, self.lifetime(stored), now)
+    }
+
+    /// Returns the further copies of a record that are to be stored. Their time to live would begin
+    /// again there, so one that has expired is left out, or only gets the time to become a dead letter.
+    pub(super) fn expire_copies(
+        &self,
+        copies: Vec<PlainRecord>,
+        append_time: Timestamp,
+        now: Now,
+    ) -> Vec<PlainRecord> {
+        let mut kept = Vec::new();
+        for record in copies {
+            let mut copy = StoredRecord { record, append_time, is_private: true };
+            if self.policy.expiry(&copy).is_some_and(|end| end < now.reached) {
+                if !self.policy.keeps_expired {
+                    continue;
+                }
+                headers::limit_ttl(&mut copy.record, Some(1));
+            }
+            kept.push(copy.record);
+        }
+        kept
     }
 
     /// Handles a message whose time to live has ended.

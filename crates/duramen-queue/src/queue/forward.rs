@@ -7,10 +7,10 @@ use std::time::Duration;
 use duramen_record::PlainRecord;
 
 use super::messages::Messages;
-use super::mover::{COPY_RETRY, JOB_STEP};
+use super::mover::JOB_STEP;
 use crate::error::ReadError;
-use crate::format::{End, Message, State, StoredRecord};
-use crate::partition::Sponsor;
+use crate::format::{End, Message, StoredRecord};
+use crate::partition::{Admission, Sponsor};
 use crate::round::{Phase, Round};
 use crate::routes::{Hop, Selected};
 use crate::{headers, limits};
@@ -58,9 +58,9 @@ impl Forwarder {
                 }
                 continue;
             };
-            let delay = partition.copy_delay(Sponsor::Forward(&messages.policy.queue), &topic);
-            if delay != Some(Duration::ZERO) || !round.has_room_to_forward(hop.destination.topic) {
-                self.retry_at = now + delay.unwrap_or(COPY_RETRY).clamp(JOB_STEP, COPY_RETRY);
+            let admission = partition.admit_copy(Sponsor::Forward(&messages.policy.queue), &topic);
+            if admission != Admission::Now || !round.has_room_to_forward(hop.destination.topic) {
+                self.retry_at = now + admission.wait().max(JOB_STEP);
                 break;
             }
             let Some(message) = messages.message(offset) else { break };
@@ -83,7 +83,7 @@ impl Forwarder {
         }
         let is_held_up = messages.ledger.frontier < round.offsets.end
             || (self.refusal.is_some() && !messages.ledger.messages.is_empty());
-        let retry = is_held_up.then(|| round.now.monotonic + COPY_RETRY);
+        let retry = is_held_up.then(|| round.now.monotonic + limits::COPY_RETRY);
         retry.into_iter().chain(messages.promotion_due(round)).min()
     }
 }
@@ -96,7 +96,6 @@ fn forward(
     message: Message,
 ) {
     let offset = stored.record.offset;
-    let has_died_before = stored.record.header(headers::DEAD_SOURCE).is_some();
     let selected = messages.select_again(round, &stored, &message);
     match outputs(hop, stored.record, selected, &message) {
         Ok(records) => {
@@ -108,17 +107,7 @@ fn forward(
                 round.output_to_topic(hop.destination, record);
             }
         }
-        Err(error) => {
-            messages.reject(round, offset, message, error);
-            // Otherwise, two queues could pass it to each other as a dead letter forever.
-            if has_died_before
-                && let Some(State::Dead { cause, at, .. }) =
-                    messages.message(offset).map(|it| it.state)
-            {
-                let state = State::Dead { cause, at, needs_copy: false };
-                messages.set(round, offset, Message { state, ..message });
-            }
-        }
+        Err(error) => messages.reject(round, offset, message, error),
     }
 }
 
@@ -130,7 +119,7 @@ fn outputs(
     message: &Message,
 ) -> Result<Vec<PlainRecord>, String> {
     let hops = match message.redrives {
-        0 => headers::millis(&record, headers::HOPS).unwrap_or(0).max(0),
+        0 => headers::hops(&record),
         _ => 0,
     };
     if hops >= limits::FORWARD_HOPS {

@@ -144,7 +144,7 @@ impl Messages {
             Found::Skipped => Err(End::Filtered),
             Found::TooLarge => Ok(Message::default()),
             Found::Record(it)
-                if !round.matches(&self.policy.filter, &it.record)
+                if !round.passes(&self.policy.filter, &it)
                     || self.select(round, &it) == Selected::Nothing =>
             {
                 Err(End::Filtered)

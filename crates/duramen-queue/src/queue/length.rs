@@ -84,9 +84,12 @@ impl Messages {
                 }
                 // Below level 14, a cold message is copied unless it ends in the round that opens it.
                 let cold_end = round.cold_end;
-                self.examine(round, |it, next| {
+                self.purged_before = before;
+                let examined = self.examine(round, |it, next| {
                     next < before && (next >= cold_end || it.index.ready.is_empty())
-                })?;
+                });
+                self.purged_before = Offset::ZERO;
+                examined?;
             } else {
                 return Ok(Reply::Purged { removed, next: None });
             }

@@ -20,6 +20,7 @@ use crate::ledger::Ledger;
 use crate::offset_map::OffsetMap;
 use crate::partition::Now;
 use crate::policy::{Policy, Start};
+use crate::private::Owner;
 use crate::records::Found;
 use crate::round::Round;
 
@@ -38,6 +39,8 @@ pub(crate) struct Messages {
     pub(super) first_times: OffsetMap<Timestamp>,
     /// For the messages that this leader last delivered in a series: the first delivery of that reply.
     pub(super) series: OffsetMap<DeliveryId>,
+    /// A purge is about to remove the ready messages before this offset.
+    pub(super) purged_before: Offset,
     /// The work of the rules that their owner has not paid for yet.
     pub(super) unpaid_work: Cell<usize>,
     /// When that owner is within its quota again.
@@ -57,6 +60,7 @@ impl Messages {
             tier_waits: TierWaits::default(),
             first_times: OffsetMap::default(),
             series: OffsetMap::default(),
+            purged_before: Offset::ZERO,
             unpaid_work: Cell::default(),
             rules_due: Cell::default(),
         }
@@ -113,6 +117,10 @@ impl Messages {
         round.write(Change::Ledger(self.id, change));
     }
 
+    pub(super) const fn owner(&self) -> Owner {
+        Owner::of(&self.ledger)
+    }
+
     pub(super) fn message(&self, offset: Offset) -> Option<Message> {
         self.ledger.messages.get(offset).copied()
     }
@@ -153,7 +161,7 @@ impl Messages {
         match self.attachment(round, offset, AttachmentKind::Record)? {
             Some(Attachment::Record(stored)) => Ok(Found::Record(stored)),
             _ if offset < round.cold_end && self.is_too_large(offset) => Ok(Found::TooLarge),
-            _ => round.records.record(round.partition, offset),
+            _ => round.records.record(round.partition, offset, self.owner()),
         }
     }
 

@@ -16,10 +16,10 @@ use crate::call::{Passed, Ticket};
 use crate::error::{QueueError, ReadError};
 use crate::filter::Filter;
 use crate::format::{
-    End, Job, JobAction, JobState, LedgerChange, Message, Resend, State, StoredRecord,
+    DeadCause, End, Job, JobAction, JobState, LedgerChange, Message, Resend, State, StoredRecord,
 };
 use crate::headers;
-use crate::partition::{Destination, Sponsor};
+use crate::partition::{Admission, Destination, Sponsor};
 use crate::records::Found;
 use crate::round::{Phase, Round};
 
@@ -28,9 +28,6 @@ pub(super) const JOB_STEP: Duration = Duration::from_millis(20);
 
 /// A job that was delayed catches up on at most this much time.
 const JOB_CATCH_UP: Duration = Duration::from_millis(250);
-
-/// A copy that must wait asks again after this time, because quotas and permissions can change.
-pub(super) const COPY_RETRY: Duration = Duration::from_secs(1);
 
 /// What a job has done about its next message.
 enum Step {
@@ -74,25 +71,25 @@ impl Mover {
                 messages.policy.dead_letter_topic.as_deref(),
                 Sponsor::Owner(&messages.policy.queue),
             );
-            let delay =
-                topic.map(|it| round.partition.copy_delay(sponsor, it).unwrap_or(COPY_RETRY));
-            if let Some(delay) = delay.filter(|delay| !delay.is_zero()) {
-                self.copy_due = round.now.monotonic + delay.min(COPY_RETRY);
+            let admission =
+                topic.map_or(Admission::Now, |it| round.partition.admit_copy(sponsor, it));
+            if admission != Admission::Now {
+                self.copy_due = round.now.monotonic + admission.wait();
                 break;
             }
             if topic.is_some() && !messages.can_read(round, offset) {
                 break;
             }
-            if let Some(topic) = topic.and_then(|name| round.partition.destination(name))
+            if let Some(name) = topic
+                && let Some(topic) = round.partition.destination(name)
                 && let Found::Record(mut copy) = messages.record(round, offset)?
+                && count_hop(&mut copy.record, cause, &message) == Route::Open
             {
                 let (source, partition) = round.partition.name();
                 let source = format!("{} {source}/{partition}/{offset}", messages.policy.queue);
 
+                round.partition.unmark(&messages.policy.queue, name, &mut copy.record);
                 copy.record.headers.retain(|(name, _)| !headers::TIMING.contains(&name.as_str()));
-                if message.deliveries > 0 {
-                    copy.record.headers.retain(|(name, _)| name != headers::HOPS);
-                }
                 copy.record.set_header(headers::DEAD_SOURCE, source);
                 copy.record.set_header(headers::DEAD_CAUSE, cause.name());
                 copy.record.set_header(headers::DEAD_ERROR, messages.error_text(round, offset)?);
@@ -287,7 +284,7 @@ impl Mover {
         messages: &mut Messages,
         round: &mut Round<'_>,
         (topic, to): (&str, Destination),
-        record: PlainRecord,
+        mut record: PlainRecord,
         if_denied: JobState,
     ) -> Step {
         let sponsor = match messages.running_job().map(|job| &job.action) {
@@ -296,18 +293,20 @@ impl Mover {
             }
             _ => Sponsor::Job(&messages.policy.queue, &self.sponsor),
         };
-        let Some(delay) = round.partition.copy_delay(sponsor, topic) else {
+        let admission = round.partition.admit_copy(sponsor, topic);
+        if admission == Admission::Denied {
             tracing::warn!(
                 queue = messages.policy.queue,
                 topic,
                 "could not move a message: permission denied"
             );
             return Step::End(if_denied);
-        };
-        if !delay.is_zero() || !round.has_outbox_room() {
-            self.job_due = round.now.monotonic + delay.min(COPY_RETRY);
+        }
+        if admission != Admission::Now || !round.has_outbox_room() {
+            self.job_due = round.now.monotonic + admission.wait();
             return Step::Wait;
         }
+        round.partition.unmark(&messages.policy.queue, topic, &mut record);
         round.partition.charge_copy(sponsor, record.memory_bytes());
         messages.remove(round, record.offset, End::Moved);
         round.output_to_topic(to, record);
@@ -315,11 +314,38 @@ impl Mover {
     }
 }
 
+/// Whether a dead letter may go on to the dead-letter topic.
+#[derive(Debug, PartialEq, Eq)]
+enum Route {
+    Open,
+    /// Queues that are full, or reject it without a worker, could pass it to each other forever.
+    Circling,
+}
+
+/// Updates the number of hops in the copy of a dead letter.
+fn count_hop(copy: &mut PlainRecord, cause: DeadCause, message: &Message) -> Route {
+    if message.deliveries > 0 {
+        copy.headers.retain(|(name, _)| name != headers::HOPS);
+        return Route::Open;
+    }
+    // An expiry takes time, and a cycle of those is a common way to retry.
+    let is_instant = matches!(cause, DeadCause::Rejected | DeadCause::Overflow);
+    if !is_instant || copy.header(headers::DEAD_SOURCE).is_none() {
+        return Route::Open;
+    }
+    let hops = headers::hops(copy);
+    if hops >= crate::limits::FORWARD_HOPS {
+        return Route::Circling;
+    }
+    copy.set_header(headers::HOPS, (hops + 1).to_string());
+    Route::Open
+}
+
 /// Ends routed dead letters in the entry that has their copies. Returns `false` if there is no room yet.
 pub(super) fn pass_on(messages: &mut Messages, round: &mut Round<'_>, all: Vec<Passed>) -> bool {
     // One batch has many destinations, so a failing one should not hold it up soon.
     let is_spacious = round.outbox_bytes < crate::limits::OUTBOX_BYTES_MAX / 2;
-    let has_disk = round.partition.copy_delay(Sponsor::Checked, "") == Some(Duration::ZERO);
+    let has_disk = round.partition.admit_copy(Sponsor::Checked, "") == Admission::Now;
     if !all
         .iter()
         .flat_map(|it| &it.outputs)

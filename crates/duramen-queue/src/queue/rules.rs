@@ -1,7 +1,8 @@
 //! Applies the rules of a queue to the records that it reads.
 //!
 //! The result of an action replaces the record in the ledger, usually just before its first delivery. An
-//! offset has only one message, so further results are appended to the topic when the message is due.
+//! offset has only one message, so further results become [private records](crate::private) when the
+//! message is due.
 
 use std::num::NonZeroU64;
 use std::ops::Range;
@@ -14,11 +15,11 @@ use super::messages::Messages;
 use super::mover::JOB_STEP;
 use crate::error::ReadError;
 use crate::format::{Attachment, DeadCause, LedgerChange, Message, Rule, StoredRecord};
-use crate::partition::Sponsor;
+use crate::partition::{Admission, Sponsor};
 use crate::records::Found;
 use crate::round::{Phase, Round};
 use crate::routes::{Candidate, Selected};
-use crate::{headers, limits};
+use crate::{headers, limits, private};
 
 impl Messages {
     /// Applies the rules and the policy's forwarding to the records from an offset on.
@@ -41,10 +42,13 @@ impl Messages {
             routing.rules_from = routing.rules_from.max(Some(end));
         }
         if routing.multiplies() {
+            routing.seal.get_or_insert_with(|| private::new_seal(self.id, round.now.time));
             self.index.unmultiplied.get_or_insert_default();
         }
         self.index.forward(&self.ledger, &self.policy, routing.forward_from);
-        self.write(round, LedgerChange::Routing(Box::new(routing)));
+        round.spend(routing.rules.len());
+        let change = self.ledger.routing.change_to(routing);
+        self.write(round, LedgerChange::Reroute(Box::new(change)));
     }
 
     fn needs_rules(&self, offsets: &Range<Offset>, has_actions: bool) -> bool {
@@ -66,7 +70,9 @@ impl Messages {
             return Ok(());
         }
         self.promote_due(round);
-        self.examine(round, |it, _| it.awaits_copies())?;
+        if self.may_copy_now(round) {
+            self.examine(round, |it, _| it.awaits_copies())?;
+        }
         while round.has_budget(Phase::Prepare)
             && let Some(offset) = self.first_unmultiplied()
             && let Some(message) = self.message(offset)
@@ -94,17 +100,31 @@ impl Messages {
         self.index.unmultiplied.as_ref()?.first()
     }
 
-    fn may_copy_now(&self, round: &Round<'_>) -> bool {
+    fn admit_copy(&self, round: &Round<'_>) -> Admission {
         let (topic, _) = round.partition.name();
+        round.partition.admit_copy(Sponsor::Rules(&self.policy.queue), topic)
+    }
+
+    fn may_copy_now(&self, round: &Round<'_>) -> bool {
         round.has_outbox_room()
             && round.now.monotonic >= self.rules_due.get()
-            && round.partition.copy_delay(Sponsor::Rules(&self.policy.queue), topic)
-                == Some(Duration::ZERO)
+            && self.admit_copy(round) == Admission::Now
+    }
+
+    /// Whether the outbox or the quota allows no further copies. A full disk is no reason, because it
+    /// may take workers or a purge to free it.
+    fn is_copying_too_fast(&self, round: &Round<'_>) -> bool {
+        let is_within_quota =
+            matches!(self.admit_copy(round), Admission::Now | Admission::DiskFull);
+        !round.has_outbox_room() || !is_within_quota
     }
 
     /// Returns the time at which the further copies need the next round.
     pub(super) fn copies_due(&self, round: &Round<'_>) -> Option<Duration> {
-        if self.index.unmultiplied.as_ref()?.is_empty() {
+        let is_done = self.index.unmultiplied.as_ref()?.is_empty();
+        let has_backlog = self.awaits_copies() && self.ledger.frontier < round.offsets.end;
+        let is_held_up = has_backlog && !self.may_copy_now(round);
+        if is_done && !is_held_up {
             return self.promotion_due(round);
         }
         Some(round.now.monotonic + JOB_STEP)
@@ -114,17 +134,17 @@ impl Messages {
         self.ledger.routing.multiplies() && self.index.in_line() < limits::SURVEYED_MESSAGES
     }
 
-    /// Whether the rules wait for their owner's quota, the disk or the outbox. The queue then retries
-    /// as it does for the tier.
+    /// Whether the rules wait for their owner's quota or the outbox. The queue then retries as it does
+    /// for the tier.
     pub(super) fn pause_for_rules(&self, round: &mut Round<'_>) -> bool {
         let is_paused = round.now.monotonic < self.rules_due.get()
-            || (self.ledger.routing.multiplies() && !self.may_copy_now(round));
+            || (self.ledger.routing.multiplies() && self.is_copying_too_fast(round));
         round.awaits_tier |= is_paused;
         is_paused
     }
 
     pub(super) fn select(&self, round: &mut Round<'_>, stored: &StoredRecord) -> Selected {
-        let StoredRecord { record, append_time } = stored;
+        let StoredRecord { record, append_time, .. } = stored;
         let Some(rules) = self.ledger.routing.rules_at(record.offset) else {
             return Selected::Unchanged;
         };
@@ -177,7 +197,9 @@ impl Messages {
         further: Vec<PlainRecord>,
     ) -> (StoredRecord, Option<NonZeroU64>) {
         let message = self.new_message(&stored, round.now);
-        if self.index.forwards(stored.record.offset)
+        let is_purged = stored.record.offset < self.purged_before && !message.is_set_aside();
+        if is_purged
+            || self.index.forwards(stored.record.offset)
             || round.partition.topic_for_copies(&self.policy.queue).is_none()
         {
             return (stored, message.key);
@@ -191,6 +213,7 @@ impl Messages {
         if keeps_ttl || (message.is_set_aside() && !further.is_empty()) {
             return (stored, key);
         }
+        let further = self.expire_copies(further, stored.append_time, round.now);
         (self.adopt(round, stored, first, further), key)
     }
 
@@ -241,7 +264,7 @@ impl Messages {
         for mut copy in further {
             headers::make_due(&mut copy);
             round.partition.charge_copy(Sponsor::Rules(&self.policy.queue), copy.memory_bytes());
-            round.output_to_topic(topic, copy);
+            round.output_private(topic, self.owner(), copy);
         }
         stored.record = first;
         // An action may have changed the time to live.

@@ -43,7 +43,9 @@ fn import(ledgers: &Ledgers, page: &[u8]) -> Result<Vec<u8>, PageError> {
 }
 
 fn import_outputs(ledgers: &Ledgers, page: &[u8]) -> Result<Vec<u8>, PageError> {
-    ledgers.import_outputs(page, |_| Some(Destination { topic: OUT.topic, partitions: 100 }))
+    ledgers.import_outputs(page, duramen_types::FeatureLevel::NEWEST, |_| {
+        Some(Destination { topic: OUT.topic, partitions: 100 })
+    })
 }
 
 fn pages(export: impl Fn(&[u8]) -> Result<ExportedPage, PageError>) -> Vec<Vec<u8>> {

@@ -51,7 +51,11 @@ fn changes() -> Vec<(Change, String)> {
     };
     let dead = State::Dead { cause: DeadCause::Failed, at: time, needs_copy: false };
     let record = PlainRecord { timestamp: time, offset: at(5), ..record("a=b") };
-    let stored = Attachment::Record(StoredRecord { record: record.clone(), append_time: time });
+    let stored = Attachment::Record(StoredRecord {
+        record: record.clone(),
+        append_time: time,
+        is_private: false,
+    });
     let place = Place::new(LedgerEntry::new(8), 300);
     let selection = Selection { offsets: at(2)..at(3), filter: "f".into(), force: true };
     let moved = job(1, JobAction::MoveTo("t".into()));
@@ -79,10 +83,15 @@ fn changes() -> Vec<(Change, String)> {
         (L::Mark(MarkBlock::of(at(130))), "0b 02 04"),
         (L::Unmark(at(5)), "0c 05"),
         (L::Sponsor("u".into()), "0d 01 75"),
-        (L::Routing(routing()), "0e 01 01 01 01 6e 01 74 01 02 03 01 04"),
+        (
+            L::Reroute(format::RoutingChange { removed: [5].into(), added: *routing() }.into()),
+            "0f 01 05 01 01 01 01 6e 01 74 01 02 03 01 04 01 06",
+        ),
+        (L::Routing(routing()), "0e 01 01 01 01 6e 01 74 01 02 03 01 04 01 06"),
     ];
     let route = [
         (RouteChange::Delete, "05"),
+        (RouteChange::PrivateOutput(record.clone().into()), "06 00 0103613d62 010161010162 0605"),
         (RouteChange::Output(record.into()), "00 00 0103613d62 010161010162 0605"),
         (RouteChange::Unsent(place), "01 08ac02"),
         (RouteChange::Producer(ProducerId::new(6), Sequence::new(7)), "02 0607"),
@@ -279,6 +288,7 @@ fn routing() -> Box<format::Routing> {
         rules_from: Some(at(1)),
         rules: vec![(rule, at(2)..at(3))],
         forward_from: Some(at(4)),
+        seal: NonZeroU64::new(6),
     })
 }
 

@@ -24,6 +24,18 @@ fn dead_letters_are_dropped_as_the_policy_says() {
 }
 
 #[test]
+fn full_queues_pass_a_dead_letter_to_each_other_only_a_few_times() {
+    let mut queue = Harness::new("max.length=1; overflow=bury; dead.letters=out", &["a", "b"]);
+    for _ in 0..50 {
+        queue.advance(100);
+        queue.send_all();
+        let copies = std::mem::take(&mut queue.out.records);
+        queue.append(&copies);
+    }
+    assert!(queue.summary().dead <= 2 * (2 + crate::limits::FORWARD_HOPS.unsigned_abs()));
+}
+
+#[test]
 fn dead_letter_topic_receives_one_copy_with_the_cause() {
     let mut queue = Harness::new("dead.letters=out; expired=bury", &["key=a own=1", "ttl=1"]);
     queue.work(1, reject("no such card"));

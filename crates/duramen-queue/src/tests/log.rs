@@ -105,7 +105,8 @@ impl Log {
     }
 }
 
-/// A rule matches the values that contain its text. Its action appends its name.
+/// A rule matches the values that contain its text. Its action appends its name. The rule `ttl` also
+/// sets a time to live.
 impl Routes for Log {
     fn select(&self, candidate: &Candidate<'_>, work: &mut usize) -> Selected {
         let record = candidate.record;
@@ -119,6 +120,9 @@ impl Routes for Log {
             let mut copy = record.clone();
             copy.value = Some(format!("{}+{}", value(record), rule.name).into());
             copy.set_header("marked", "");
+            if rule.name == "ttl" {
+                copy.set_header(headers::TTL, "60000");
+            }
             copy
         });
         match copies.next() {
@@ -132,8 +136,8 @@ impl Routes for Log {
         Duration::from_secs(requests as u64)
     }
 
-    fn topic_for_copies(&self, _: &str) -> Option<Destination> {
-        if self.denies_copies { None } else { self.destination("out") }
+    fn topic_for_copies(&self, _: &str) -> Option<TopicId> {
+        (!self.denies_copies).then_some(OUT.topic)
     }
 
     fn next_hop(&self, _: &str, topic: &str) -> Result<Hop<'_>, String> {
@@ -224,16 +228,18 @@ impl Partition for Log {
         self.user.into()
     }
 
-    fn copy_delay(&self, sponsor: Sponsor<'_>, _: &str) -> Option<Duration> {
+    fn admit_copy(&self, sponsor: Sponsor<'_>, _: &str) -> Admission {
         if let Sponsor::Job(_, user) = sponsor {
             assert_eq!(user, self.user.as_bytes(), "the job has lost its user");
         }
-        let delay = if self.copies_left.get() == Some(0) { Duration::MAX } else { Duration::ZERO };
-        (!self.denies_copies || matches!(sponsor, Sponsor::Rules(_))).then_some(delay)
+        if self.denies_copies && !matches!(sponsor, Sponsor::Rules(_)) {
+            return Admission::Denied;
+        }
+        if self.copies_left.get() == Some(0) { Admission::DiskFull } else { Admission::Now }
     }
 
     fn charge_copy(&self, _: Sponsor<'_>, _: usize) {
-        self.copies_left.set(self.copies_left.get().map(|left| left - 1));
+        self.copies_left.set(self.copies_left.get().map(|left| left.saturating_sub(1)));
     }
 }
 
@@ -241,6 +247,7 @@ impl Partition for Log {
 #[derive(Default)]
 pub(super) struct Destinations {
     pub(super) records: Vec<PlainRecord>,
+    pub(super) batches: Vec<Batch>,
     /// The last request and the next sequence number of each producer.
     producers: BTreeMap<ProducerId, (Bytes, Sequence)>,
 }
@@ -263,6 +270,7 @@ impl Destinations {
                 let payload = batch.payload(usize::MAX).unwrap();
                 let views = batch.records(&payload).map(Result::unwrap);
                 self.records.extend(views.map(|view| PlainRecord::from_view(view, &payload)));
+                self.batches.push(batch);
             }
         }
         SendOutcome::Stored

@@ -39,7 +39,21 @@ fn changed_rules_spare_the_backlog_until_a_reset() {
     assert_eq!(queue.page(None, 0, 9).messages.len(), 3);
     assert_eq!(queue.take(9), [0, 1, 6]);
     queue.call(Call::Reset { to: Start::Earliest, request: Some(1) }).unwrap();
-    assert_eq!(queue.take(9), [0, 2, 4, 6]);
+    assert_eq!(queue.take(9), [2, 4, 6]);
+}
+
+#[test]
+fn removal_of_all_rules_spares_the_backlog_too() {
+    let mut queue = Harness::new("", &[]);
+    set_rules(&mut queue, &["a"]);
+    queue.produce(&["a", "b"]);
+    queue.definitions.rules.remove(&FIRST);
+    queue.redefine();
+    queue.produce(&["a", "b"]);
+    set_rules(&mut queue, &["b"]);
+    queue.produce(&["a", "b"]);
+    queue.change_leader();
+    assert_eq!(queue.take(9), [0, 2, 3, 5]);
 }
 
 #[test]
@@ -59,12 +73,28 @@ fn backup_has_the_rules_of_the_backlog() {
 fn queue_without_workers_forgets_old_rules_after_it_has_applied_them() {
     let mut queue = Harness::new("", &[]);
     for number in 0..30 {
-        let text = format!("{number:.<15000}");
+        let text = format!("{number:.<60000}");
         set_rules(&mut queue, &[&text]);
         queue.produce(&[&text, "other"]);
     }
     assert!(queue.follower.ledgers[&FIRST].routing.rules.len() < 8);
     assert_eq!(queue.take(99), (0..60).step_by(2).collect::<Vec<_>>());
+}
+
+#[test]
+fn entry_of_a_changed_rule_lacks_the_other_rules() {
+    let mut queue = Harness::new("", &[]);
+    let texts: Vec<_> = (1_000..3_000).map(|number| format!("{number:.<75}")).collect();
+    let texts: Vec<_> = texts.iter().map(String::as_str).collect();
+    set_rules(&mut queue, &texts[..1_999]);
+    queue.produce(&[texts[0], texts[1_999]]);
+    let first = queue.log.end().start_entry;
+    set_rules(&mut queue, &texts[1..]);
+    let bytes: usize = queue.log.entries.range(first..).map(|(_, it)| it.0.len()).sum();
+    assert!(bytes < 500, "{bytes}");
+    queue.produce(&[texts[0], texts[1_999]]);
+    queue.change_leader();
+    assert_eq!(queue.take(9), [0, 3]);
 }
 
 #[test]
@@ -97,6 +127,85 @@ fn action_applies_once_and_writes_only_further_copies() {
     assert_eq!(queue.out.values(), ["mm+2", "mm delay=500+2"]);
 }
 
+/// Appends the outputs to the queue's own partition.
+fn store_copies(queue: &mut Harness) {
+    queue.send_all();
+    for batch in std::mem::take(&mut queue.out.batches) {
+        assert!(batch.header().attributes.is_private());
+        queue.log.append(&batch, queue.time());
+    }
+    queue.run();
+}
+
+#[test]
+fn further_copies_reach_only_their_queue_and_a_reset_makes_them_once() {
+    let mut queue = Harness::new("", &[]);
+    queue.define(SECOND, "");
+    set_rules(&mut queue, &["m+1", "m+2"]);
+    queue.produce(&["m"]);
+    store_copies(&mut queue);
+    assert_eq!(taken(&mut queue), ["m+1", "m+2"]);
+    assert_eq!(queue.held[&1].record.headers, queue.held[&0].record.headers);
+    queue.call(Call::Reset { to: Start::Earliest, request: Some(1) }).unwrap();
+    store_copies(&mut queue);
+    queue.change_leader();
+    assert_eq!(taken(&mut queue), ["m+1", "m+2"]);
+    queue.ledger = SECOND;
+    assert_eq!(queue.page(None, 0, 9).messages.len(), 1);
+    assert_eq!(taken(&mut queue), ["m"]);
+}
+
+#[test]
+fn filter_sees_only_the_original_of_a_further_copy() {
+    let mut queue = Harness::new("filter=!exists header.marked", &[]);
+    set_rules(&mut queue, &["m+1", "m+2"]);
+    queue.produce(&["m"]);
+    store_copies(&mut queue);
+    assert_eq!(taken(&mut queue), ["m+1", "m+2"]);
+}
+
+#[test]
+fn queue_does_not_take_the_copies_of_an_earlier_one_with_its_name() {
+    let mut queue = Harness::new("", &[]);
+    set_rules(&mut queue, &["m+1", "m+2"]);
+    queue.produce(&["m"]);
+    store_copies(&mut queue);
+    queue.definitions.policies.remove(&FIRST);
+    queue.definitions.rules.insert(SECOND, parse(&["m+3", "m+4"]));
+    queue.define(SECOND, "start=earliest");
+    queue.ledger = SECOND;
+    store_copies(&mut queue);
+    assert_eq!(taken(&mut queue), ["m+3", "m+4"]);
+}
+
+#[test]
+fn backup_keeps_unsent_copies_private() {
+    let mut queue = Harness::new("", &[]);
+    set_rules(&mut queue, &["m+1", "m+2"]);
+    queue.produce(&["m"]);
+    let source = |entry| queue.log.read_entry(entry);
+    let page = queue.follower.export_outputs(&[], |_| Some("out".into()), &source).unwrap().page;
+    let find = |_: &str| Some(Destination { topic: OUT.topic, partitions: 9 });
+    let import = |level| Ledgers::default().import_outputs(&page, level, find);
+    assert!(import(duramen_types::FeatureLevel::TWELVE).is_err());
+    let entry = import(duramen_types::FeatureLevel::FOURTEEN).unwrap();
+    let outputs = records::EntryContents::decode(&entry).unwrap().outputs;
+    assert_eq!(outputs.values().flatten().map(|it| it.is_private).collect::<Vec<_>>(), [true]);
+}
+
+#[test]
+fn replay_revives_no_expired_message_as_a_further_copy() {
+    let mut queue = Harness::new("ttl=3s", &[]);
+    set_rules(&mut queue, &["m+1", "m+ttl"]);
+    queue.produce(&["m"]);
+    store_copies(&mut queue);
+    queue.advance(5_000);
+    queue.call(Call::Reset { to: Start::Earliest, request: Some(1) }).unwrap();
+    assert!(queue.take(9).is_empty());
+    store_copies(&mut queue);
+    assert!(queue.take(9).is_empty());
+}
+
 #[test]
 fn purge_makes_no_copies() {
     let mut queue = Harness::new("", &[]);
@@ -112,6 +221,17 @@ fn purge_makes_no_copies() {
 }
 
 #[test]
+fn purge_of_a_full_disk_makes_no_copies_with_another_time_to_live() {
+    let mut queue = Harness::new("", &[]);
+    set_rules(&mut queue, &["m+1", "m+ttl"]);
+    queue.log.copies_left.set(Some(0));
+    queue.produce(&["m"; 3_000]);
+    let purged = queue.call(Call::Purge(Some(at(3_000))));
+    assert_eq!(purged, Ok(Reply::Purged { removed: 3_000, next: None }));
+    assert_eq!(queue.follower.outbox.bytes, 0);
+}
+
+#[test]
 fn copies_wait_for_the_quota_and_a_backlog_has_no_attachments() {
     let mut queue = Harness::new("", &[]);
     set_rules(&mut queue, &["m+1", "mm+2"]);
@@ -121,6 +241,19 @@ fn copies_wait_for_the_quota_and_a_backlog_has_no_attachments() {
     queue.produce(&["mm", "mm"]);
     queue.send_all();
     assert_eq!(queue.out.records.len(), 1);
+}
+
+#[test]
+fn full_disk_stops_neither_workers_nor_a_purge() {
+    let mut queue = Harness::new("", &[]);
+    set_rules(&mut queue, &["m+1", "mm+2"]);
+    queue.log.copies_left.set(Some(0));
+    queue.produce(&["mm"; 3_000]);
+    assert_eq!(queue.follower.open_messages(), 0, "only a worker may use the reserve");
+    assert_eq!(queue.take(2), [0, 1]);
+    let purged = queue.call(Call::Purge(Some(at(3_000))));
+    assert!(matches!(purged, Ok(Reply::Purged { next: None, .. })), "{purged:?}");
+    assert_eq!(queue.take(2), []);
 }
 
 #[test]

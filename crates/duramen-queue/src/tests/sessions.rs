@@ -22,6 +22,19 @@ fn store(state: &str) -> SessionAction {
     SessionAction::SetState(Some(state.to_owned().into()), 0)
 }
 
+#[test]
+fn message_without_a_key_circles_between_two_queues_only_a_few_times() {
+    let mut queue = Harness::new("sessions=on; dead.letters=out", &["no key"]);
+    for lap in 0..20 {
+        assert_eq!(queue.lock(None, lap), None);
+        queue.advance(100);
+        queue.send_all();
+        let copies = std::mem::take(&mut queue.out.records);
+        queue.append(&copies);
+    }
+    assert_eq!(queue.summary().dead, 2 + crate::limits::FORWARD_HOPS.unsigned_abs());
+}
+
 impl Harness {
     pub(super) fn lock(&mut self, name: Option<&str>, token: u64) -> Option<SessionLock> {
         match reply!(Session, self.call(accept(name, token))) {

@@ -77,15 +77,23 @@ impl<'a> Targets<'a> {
         is_in_entity: bool,
     ) -> Result<Arc<Topic>, Failure> {
         let first = self.first(path).await?;
-        if is_in_entity { Ok(Arc::clone(&first.topic)) } else { self.final_topic(first) }
+        if is_in_entity {
+            return Ok(Arc::clone(&first.topic));
+        }
+        let topic = self.final_topic(Arc::clone(&first))?;
+        // A newer message of the queue may have the same offset.
+        if self.is_direct && first.is_converted() && topic.id == first.topic.id {
+            return Err(Condition::MessageNotFound.because(
+                "the number is from before an upgrade, and the destination of that time is unavailable: a peek shows the current numbers",
+            ));
+        }
+        Ok(topic)
     }
 
     /// Returns the topic to which a send has forwarded below feature level 14, or the entity's own.
     pub(super) fn final_topic(&mut self, mut target: Arc<Target>) -> Result<Arc<Topic>, Failure> {
         let mut hops = 0;
-        while (!self.is_direct || target.is_converted())
-            && let Some(next) = self.next_hop(target.queue.as_deref(), hops)?
-        {
+        while let Some(next) = self.next_hop(target.queue.as_deref(), hops)? {
             target = next;
             hops += 1;
         }
@@ -121,17 +129,21 @@ impl<'a> Targets<'a> {
         self.look_up(&name)?.ok_or_else(|| Failure::missing(path))
     }
 
-    /// Returns where a queue forwards to. It keeps its messages if it cannot or may not forward them.
+    /// Returns where a queue forwards to below feature level 14, or did so until then. It keeps its
+    /// messages if it cannot or may not forward them.
     pub(super) fn next_hop(
         &mut self,
         queue: Option<&Queue>,
         hops: usize,
     ) -> Result<Option<Arc<Target>>, Failure> {
         let Some(queue) = queue.filter(|_| hops < limits::HOPS_MAX) else { return Ok(None) };
-        let path = queue.settings.get(FORWARD).filter(|it| it.len() <= limits::ADDRESS_BYTES_MAX);
+        let key = if self.is_direct { CONVERTED } else { FORWARD };
+        let path = queue.settings.get(key).filter(|it| it.len() <= limits::ADDRESS_BYTES_MAX);
         let Some(path) = path else { return Ok(None) };
         let name = self.node.name_of(path);
-        if !self.node.broker.queues().labels_may_write(queue, &topic_of(&name))? {
+        // Only the permission for the current destination is recorded.
+        let is_current = queue.settings.get(FORWARD) == Some(path);
+        if is_current && !self.node.broker.queues().labels_may_write(queue, &topic_of(&name))? {
             return Ok(None);
         }
         if let Some(known) = self.known.get(&name) {

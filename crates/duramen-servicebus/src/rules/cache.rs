@@ -9,6 +9,9 @@ use duramen_env::panics::lock;
 use super::Rules;
 use crate::limits::{LOOKUP_WORK, PARSED_RULES_BYTES_MAX};
 
+/// The work of finding that one rule has not changed.
+const COMPARISON_WORK: usize = 8;
+
 #[derive(Default)]
 pub(crate) struct Cache(Mutex<Entries>);
 
@@ -29,7 +32,8 @@ impl Cache {
     ) -> (Arc<Rules>, usize) {
         let known = lock(&self.0).rules.get(queue).cloned();
         if let Some(rules) = known.filter(|it| it.has_texts(texts.clone())) {
-            return (rules, LOOKUP_WORK);
+            let work = LOOKUP_WORK + COMPARISON_WORK * rules.texts.len();
+            return (rules, work);
         }
         let bytes: usize = texts.clone().map(|(_, text)| text.len()).sum();
         let rules = Arc::new(Rules::parse(texts));

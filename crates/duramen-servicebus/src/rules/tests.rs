@@ -180,3 +180,11 @@ fn durations_are_normalized() {
         assert_eq!(parse_duration(given).map(duration_text).as_deref(), expected);
     }
 }
+
+#[test]
+fn rules_of_a_queue_are_limited_in_their_parts_together() {
+    let (_, text) = rule("NOT (n = 7)", None).label("r");
+    let fitting = crate::limits::RULE_PARTS_MAX / 6;
+    assert_eq!(super::check_size(std::iter::repeat_n(text.as_str(), fitting)), Ok(()));
+    assert!(super::check_size(std::iter::repeat_n(text.as_str(), fitting + 1)).is_err());
+}

@@ -31,6 +31,18 @@ pub(super) fn split(text: &str) -> Result<Vec<(Token, &str)>, String> {
     Ok(all)
 }
 
+/// Returns the parts before and after the first semicolon that is not quoted.
+pub(super) fn split_at_semicolon(text: &str) -> (&str, &str) {
+    let mut rest = text;
+    while let Some((_, after)) = first(rest) {
+        if rest.starts_with(';') {
+            return (&text[..text.len() - rest.len()], after);
+        }
+        rest = after.trim_start();
+    }
+    (text, "")
+}
+
 /// Returns a token and the text after it.
 fn first(text: &str) -> Option<(Token, &str)> {
     let in_word = |it: char| it.is_alphanumeric() || it == '_';

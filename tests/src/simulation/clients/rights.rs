@@ -9,10 +9,14 @@ mod user;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use duramen_client::{Client, ConsumerOptions, ConsumerRecord, Start};
+use bytes::Bytes;
+use duramen_client::{Client, NamedPartition, Start};
+use duramen_proto::v1::fetch_response::Data;
+use duramen_record::{PlainRecord, split_batches};
+use duramen_types::Offset;
 use tokio::time::{sleep, timeout};
 
-use self::action::{Action, USERS};
+use self::action::{Action, Name, USERS};
 use self::history::History;
 use self::permissions::Permissions;
 use self::user::User;
@@ -25,6 +29,16 @@ use crate::simulation::world::World;
 
 /// The number of actions of each user before the faults, and again after them.
 const CALM_ACTIONS: usize = 12;
+
+/// The header of a copy that a rule has made for its own queue.
+const PRIVATE: &str = "duramen-private";
+
+/// Only a backup sees private records.
+#[derive(Clone, Copy)]
+enum Reader {
+    Consumer,
+    Backup,
+}
 
 pub(super) async fn run(world: &World, client: &Client) {
     if let Err(error) = Box::pin(try_run(world, client)).await {
@@ -58,12 +72,15 @@ async fn try_run(world: &World, client: &Client) -> Result<(), String> {
     futures::join!(acting, permissions.change(world, &security, rng));
     act_calmly(world, &history, &mut users, rng).await?;
     let complete = async || -> Result<_, SimError> {
-        let records = read_all(client).await?;
-        history.check_stored(&records)?;
-        Ok(records)
+        let visible = read_all(client, Reader::Consumer).await?;
+        if let Some((topic, record)) = visible.iter().find(|(_, it)| it.header(PRIVATE).is_some()) {
+            world.violated(format!("consumers see the private record {topic}/{}", record.offset));
+        }
+        history.check_stored(&visible)?;
+        read_all(client, Reader::Backup).await
     };
-    for record in world.insist("find all acknowledged records", complete).await? {
-        world.count(history.check_authors(&record)?);
+    for (topic, record) in world.insist("find all acknowledged records", complete).await? {
+        world.count(history.check_authors(topic, &record)?);
     }
     Ok(())
 }
@@ -89,19 +106,45 @@ async fn act_calmly(
     Ok(())
 }
 
-async fn read_all(client: &Client) -> Result<Vec<ConsumerRecord>, SimError> {
+async fn read_all(client: &Client, reader: Reader) -> Result<Vec<(Name, PlainRecord)>, SimError> {
+    let backup = client.backup();
     let mut records = Vec::new();
     for topic in GUARDED {
-        let mut options = ConsumerOptions::default();
         for (partition, offsets) in client.admin().list_offsets(topic, &BTreeMap::new()).await? {
-            options = options
-                .start_partition(partition, Start::Offset(offsets.log_start_offset))
-                .until(partition, offsets.high_watermark);
-        }
-        let mut consumer = client.consumer(topic, options).await?;
-        while let Some(record) = timeout(CALL_TIMEOUT, consumer.next()).await?.transpose()? {
-            records.push(record);
+            let partition = NamedPartition::new(topic, partition);
+            let mut next = offsets.log_start_offset;
+            while next < offsets.high_watermark {
+                let start = Start::Offset(next);
+                let fetching = async {
+                    match reader {
+                        Reader::Consumer => backup.fetch(&partition, start, 0).await,
+                        Reader::Backup => backup.fetch_for_backup(&partition, start, 0).await,
+                    }
+                };
+                let response = timeout(CALL_TIMEOUT, fetching).await??;
+                if response.next_offset <= next.get() {
+                    return Err(format!("{partition} returns nothing at offset {next}").into());
+                }
+                if let Some(Data::Batches(batches)) = response.data {
+                    records.extend(open(batches, next)?.into_iter().map(|it| (topic, it)));
+                }
+                next = Offset::new(response.next_offset);
+            }
         }
     }
+    Ok(records)
+}
+
+/// Returns the records from an offset on.
+fn open(batches: Bytes, from: Offset) -> Result<Vec<PlainRecord>, SimError> {
+    let mut records = Vec::new();
+    for batch in split_batches(batches) {
+        let batch = batch?;
+        let payload = batch.payload(usize::MAX)?;
+        for view in batch.records(&payload) {
+            records.push(PlainRecord::from_view(view?, &payload));
+        }
+    }
+    records.retain(|it| it.offset >= from);
     Ok(records)
 }

@@ -121,7 +121,8 @@ fn search(group: &RaftGroup, time: Timestamp, begin: Offset) -> Result<Found, Lo
 fn first_record_since(batches: Bytes, time: Timestamp, log_start_offset: Offset) -> Found {
     for batch in split_batches(batches) {
         let batch = batch?;
-        if batch.header().stated_max_timestamp().is_some_and(|latest| latest < time) {
+        let is_earlier = batch.header().stated_max_timestamp().is_some_and(|latest| latest < time);
+        if is_earlier || batch.header().attributes.is_private() {
             continue;
         }
         let payload = batch.payload(limits::DECOMPRESSED_BYTES_MAX)?;

@@ -43,6 +43,8 @@ pub(crate) struct Checked {
     pub(crate) producer: Option<BatchId>,
     /// Whether a record has no key.
     pub(crate) has_null_key: bool,
+    /// Whether a batch is only for queues.
+    has_private: bool,
     /// A copy of the batches, if a header did not state the largest timestamp of its records.
     pub(crate) corrected: Option<Bytes>,
 }
@@ -204,6 +206,9 @@ pub(crate) fn check_timestamps(
 impl Checked {
     /// Checks what a topic requires of a client's records.
     pub(crate) fn check_for(&self, local: &ServingNode, topic: &Topic) -> Result<(), BrokerError> {
+        if self.has_private {
+            return Err(BatchError::Forbidden { what: "private" }.into());
+        }
         self.check_keys(topic)?;
         // If no record has a timestamp, there is no smallest one.
         check_timestamps(
@@ -238,6 +243,7 @@ impl Checked {
                 min_timestamp,
                 producer,
                 has_null_key,
+                has_private: batch.attributes.is_private(),
                 corrected: None,
             });
         };
@@ -248,6 +254,7 @@ impl Checked {
         all.max_timestamp = all.max_timestamp.max(max_timestamp);
         all.min_timestamp = all.min_timestamp.min(min_timestamp);
         all.has_null_key |= has_null_key;
+        all.has_private |= batch.attributes.is_private();
         let continues = match (&mut all.producer, producer) {
             (None, None) => true,
             (Some(run), Some(next)) => run.extend(&next),

@@ -1,6 +1,8 @@
 //! Fetches records from any node, and examines them outside the async threads.
 
-use duramen_broker::{BrokerError, FetchLimits, PlainRecord, PlainRecords, Position};
+use duramen_broker::{
+    BrokerError, FetchLimits, PlainRecord, PlainRecords, Position, PrivateBatches,
+};
 use duramen_env::Tasks;
 use duramen_metadata::Topic;
 use duramen_net::Account;
@@ -52,7 +54,8 @@ pub(in crate::v1) async fn fetch(
     let start = (&name, Position::Offset(Offset::new(offset)));
     // With the connection's account, a large batch would wait for the memory of its own read.
     let account = Account::open(broker.client_memory());
-    let fetching = broker.log().fetch_anywhere(session, start, wanted, &account);
+    let fetching =
+        broker.log().fetch_anywhere(session, start, wanted, PrivateBatches::Hidden, &account);
     let fetched = tokio::time::timeout(limits::WORK_TIMEOUT, fetching).await;
     let fetched = fetched.map_err(|_| BrokerError::Deadline(limits::WORK_TIMEOUT))??;
 

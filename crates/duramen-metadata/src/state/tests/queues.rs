@@ -160,6 +160,26 @@ fn labels_are_limited_per_owner_and_per_cluster() {
 }
 
 #[test]
+fn rules_have_room_of_their_own_from_level_fourteen() {
+    use duramen_types::{FeatureLevel, label};
+    let settings = |key: &str, bytes: usize| {
+        Settings::from([(key.to_owned(), "x".repeat(bytes - label::OVERHEAD_BYTES - key.len()))])
+    };
+    let rule = |name, bytes| settings(&format!("{}{name}", crate::aliases::RULE), bytes);
+    let mut state = with_queue().state;
+    state.level = FeatureLevel::THIRTEEN;
+    let other = settings("label.a", label::BYTES_MAX);
+    assert_eq!(state.changed_settings(&other, &rule("a", 100), &[]), Err(Refusal::LabelLimit));
+    state.level = FeatureLevel::FOURTEEN;
+    let full = state.changed_settings(&other, &rule("a", label::RULES_BYTES_MAX), &[]).unwrap();
+    for more in [rule("b", 100), settings("label.b", 100)] {
+        assert_eq!(state.changed_settings(&full, &more, &[]), Err(Refusal::LabelLimit));
+    }
+    let traded = rule("a", 100).into_iter().chain(settings("label.b", 100)).collect();
+    assert_eq!(state.changed_settings(&full, &traded, &[]), Err(Refusal::LabelLimit));
+}
+
+#[test]
 fn dead_letter_setting_belongs_to_its_last_author() {
     use duramen_auth::{Identity, Owner, Proof};
 

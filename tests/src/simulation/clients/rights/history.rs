@@ -7,8 +7,8 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use duramen_client::ConsumerRecord;
 use duramen_queue::headers::{DEAD_ERROR, HOPS};
+use duramen_record::PlainRecord;
 
 use super::action::{Action, Change, Name, RULE_MARK, Setting};
 use super::permissions::Permissions;
@@ -85,9 +85,9 @@ impl<'a> History<'a> {
     }
 
     /// Checks that each acknowledged write has its record.
-    pub(super) fn check_stored(&self, records: &[ConsumerRecord]) -> Result<(), String> {
+    pub(super) fn check_stored(&self, records: &[(Name, PlainRecord)]) -> Result<(), String> {
         let stored: BTreeSet<_> =
-            records.iter().map(|it| (&*it.topic, mark_in(it.value.as_deref()))).collect();
+            records.iter().map(|(topic, it)| (*topic, mark_in(it.value.as_deref()))).collect();
         for (mark, attempt) in self.attempts.borrow().iter().enumerate() {
             if let Some(topic) = attempt.action.destination()
                 && attempt.acknowledged.is_some()
@@ -100,9 +100,12 @@ impl<'a> History<'a> {
     }
 
     /// Checks that the authors of a record may write to its topic. Returns the kind of record.
-    pub(super) fn check_authors(&self, record: &ConsumerRecord) -> Result<&'static str, String> {
+    pub(super) fn check_authors(
+        &self,
+        to: Name,
+        record: &PlainRecord,
+    ) -> Result<&'static str, String> {
         let unknown = || format!("nobody has caused {record:?}");
-        let to = GUARDED.into_iter().find(|it| **it == *record.topic).ok_or_else(unknown)?;
         let attempt_of = |mark: Option<&[u8]>| {
             mark_in(mark).and_then(|it| self.attempts.borrow().get(it).copied()).ok_or_else(unknown)
         };
@@ -114,12 +117,12 @@ impl<'a> History<'a> {
                 Err(format!("{to}/{} was written without permission by {attempt:?}", record.offset))
             }
         };
-        let header = |key: &str| record.headers.iter().find(|it| it.key == key);
+        let header = |key: &str| record.header(key).map(|it| &it[..]);
         if let Some(hops) = header(HOPS) {
-            let hops = mark_in(hops.value.as_deref()).ok_or_else(unknown)?;
+            let hops = mark_in(Some(hops)).ok_or_else(unknown)?;
             // A rejection resets the number of hops.
             let origin = match header(DEAD_ERROR) {
-                Some(error) => attempt_of(error.value.as_deref())?,
+                Some(error) => attempt_of(Some(error))?,
                 None => attempt_of(record.value.as_deref())?,
             };
             if !self.may_arrive(origin, hops, to) {
@@ -129,11 +132,11 @@ impl<'a> History<'a> {
         }
         // The authors of a message have no say in where its dead letter goes.
         if let Some(error) = header(DEAD_ERROR) {
-            return check(error.value.as_deref()).map(|_| "guarded_dead_letters");
+            return check(Some(error)).map(|_| "guarded_dead_letters");
         }
         let action = check(record.value.as_deref())?;
         if let Some(rule) = header(RULE_MARK) {
-            return check(rule.value.as_deref()).map(|_| "guarded_copies");
+            return check(Some(rule)).map(|_| "guarded_copies");
         }
         Ok(match action {
             Action::Output { .. } => "guarded_outputs",
