@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duramen_env::planted::{Planted, is_planted};
-use duramen_types::{LogIndex, Timestamp};
+use duramen_types::{LogIndex, Offset, Timestamp};
 
 use super::usage::Role;
 use super::{Log, State, lock};
@@ -37,6 +37,7 @@ pub(super) struct Active {
     id: SegmentId,
     /// The position of the next frame.
     bytes: u64,
+    base_offset: Offset,
     first_append_time: Timestamp,
     /// Whether its head is known to allow compacted frames.
     compacted: bool,
@@ -67,6 +68,7 @@ impl Active {
             file: Arc::clone(file),
             id,
             bytes: summary.bytes,
+            base_offset: summary.base.offset,
             first_append_time: summary.first_append_time,
             compacted: false,
         }
@@ -212,6 +214,7 @@ impl Log {
                     file: Arc::new(SegmentFile::new(&self.disk, &self.dir, base.index)),
                     id,
                     bytes: SEGMENT_HEAD_BYTES as u64,
+                    base_offset: base.offset,
                     first_append_time: first.append_time,
                     compacted: first.compacted.is_some(),
                 };
@@ -310,21 +313,27 @@ impl State {
 
 /// Distributes frames among the active segment and new ones. Append times never decrease within a
 /// segment, so that the last one is the latest. A compacted frame needs a segment whose head says so.
+///
+/// Age seals no segment while there are no records. Retention would trim it, and the entry of that
+/// trim would begin the next such segment, forever.
 fn divide(active: Option<&Active>, headers: &[FrameHeader], before: &Before) -> Vec<Run> {
     let options = &before.options;
     let mut runs: Vec<Run> = Vec::with_capacity(1);
     let mut previous = before.end.append_time;
     let mut room = active.map(|active| (active.bytes, active.first_append_time));
+    let mut base_offset = active.map_or(before.end.offset, |active| active.base_offset);
     let mut allows_compacted = active.is_some_and(|active| active.compacted);
     for (at, header) in headers.iter().enumerate() {
         let bytes = header.frame_bytes();
+        let has_records = header.end_offset() > base_offset;
         let is_full = room.is_none_or(|(position, since)| {
             position.saturating_add(bytes) > options.segment_bytes
-                || header.append_time.millis_since(since) >= options.segment_ms
+                || (has_records && header.append_time.millis_since(since) >= options.segment_ms)
                 || header.append_time < previous
                 || (header.compacted.is_some() && !allows_compacted)
         });
         if is_full {
+            base_offset = header.base_offset;
             allows_compacted = header.compacted.is_some();
         }
         previous = header.append_time;

@@ -152,6 +152,18 @@ fn segments_roll_by_size_by_age_and_on_request() {
 }
 
 #[test]
+fn age_seals_no_segment_while_there_are_no_records() {
+    let mut world = World::new(1);
+    world.options.segment_ms = 10;
+    let log = world.create();
+    log.append(&[data(0, 1), internal(1, 1), internal(2, 1)]).unwrap();
+    log.append(&[internal(3, 1)]).unwrap();
+    log.append(&[data(4, 1)]).unwrap();
+    let firsts: Vec<_> = log.segments().iter().map(|it| it.first_index).collect();
+    assert_eq!(firsts, [0, 1, 4].map(at));
+}
+
+#[test]
 fn frame_larger_than_a_segment_gets_its_own_segment() {
     let world = World::new(1);
     let log = world.create();
