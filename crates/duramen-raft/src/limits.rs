@@ -128,7 +128,7 @@ const _: () =
 pub const LINK_STALL_TIMEOUT: Duration = Duration::from_secs(15);
 const _: () = assert!(LINK_STALL_TIMEOUT.as_secs() > APPEND_ANSWER_TIMEOUT.as_secs());
 
-/// That time doubles with each such reopening in a row, up to this.
+/// That time doubles with each such reopening, up to this. It starts again once a link has lasted this long.
 pub const LINK_STALL_TIMEOUT_LONGEST: Duration = Duration::from_secs(480);
 
 /// Bytes of unanswered requests on one link, and so the memory that they take on each side.

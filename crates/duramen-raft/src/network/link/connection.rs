@@ -16,20 +16,29 @@ use super::{Outgoing, Shared};
 use crate::limits;
 use crate::network::handshake::LINK_PATH;
 
-const STALLED: &str = "the link made no progress";
+/// How long a link waits for an answer before it is opened again.
+struct Patience(Duration);
+
+impl Patience {
+    /// A request may just need longer. Otherwise, it would be repeated forever.
+    fn note_stall(&mut self) {
+        self.0 = (self.0 * 2).min(limits::LINK_STALL_TIMEOUT_LONGEST);
+    }
+
+    /// An early answer proves little, because the slow request may be the next one.
+    fn note_answer(&mut self, open_for: Duration) {
+        if open_for > limits::LINK_STALL_TIMEOUT_LONGEST {
+            self.0 = limits::LINK_STALL_TIMEOUT;
+        }
+    }
+}
 
 pub(super) async fn run(shared: Arc<Shared>, queue: mpsc::Receiver<Outgoing>) {
     let queue = Arc::new(tokio::sync::Mutex::new(queue));
     let mut wait = limits::LINK_RETRY_MIN;
-    let mut patience = limits::LINK_STALL_TIMEOUT;
+    let mut patience = Patience(limits::LINK_STALL_TIMEOUT);
     loop {
-        let reason = connect_and_pump(&shared, &queue, patience).await;
-        // A request may just need longer. Otherwise, it would be repeated forever.
-        patience = if reason == STALLED {
-            (patience * 2).min(limits::LINK_STALL_TIMEOUT_LONGEST)
-        } else {
-            limits::LINK_STALL_TIMEOUT
-        };
+        let reason = connect_and_pump(&shared, &queue, &mut patience).await;
         let was_up = {
             let mut down_since = lock(&shared.down_since);
             let was_up = shared.up.swap(false, Ordering::Relaxed);
@@ -65,7 +74,7 @@ pub(super) async fn run(shared: Arc<Shared>, queue: mpsc::Receiver<Outgoing>) {
 type Queue = Arc<tokio::sync::Mutex<mpsc::Receiver<Outgoing>>>;
 
 /// Opens the link and handles its messages until it is lost. Returns the reason.
-async fn connect_and_pump(shared: &Arc<Shared>, queue: &Queue, patience: Duration) -> String {
+async fn connect_and_pump(shared: &Arc<Shared>, queue: &Queue, patience: &mut Patience) -> String {
     // Ends `outgoing` together with this connection, even if it stays open for longer, because the
     // next connection needs the queue.
     let (_alive, ended) = oneshot::channel();
@@ -100,10 +109,11 @@ async fn connect_and_pump(shared: &Arc<Shared>, queue: &Queue, patience: Duratio
 async fn pump(
     shared: &Shared,
     mut incoming: Messages<pb::PeerFrame>,
-    patience: Duration,
+    patience: &mut Patience,
 ) -> String {
     let mut checks = tokio::time::interval(limits::STREAM_CHECK_INTERVAL);
     checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let opened = Instant::now();
     let mut stalled_for = Duration::ZERO;
     loop {
         tokio::select! {
@@ -111,6 +121,7 @@ async fn pump(
             message = incoming.message() => match message {
                 Ok(Some(pb::PeerFrame { frame: Some(frame) })) => {
                     stalled_for = Duration::ZERO;
+                    patience.note_answer(opened.elapsed());
                     shared.answered(frame);
                 }
                 Ok(Some(pb::PeerFrame { frame: None })) => {}
@@ -122,9 +133,10 @@ async fn pump(
                     stalled_for += checks.period();
                 }
                 let transfer = limits::transfer_time(shared.window.unanswered() as u64);
-                if stalled_for > patience + transfer {
+                if stalled_for > patience.0 + transfer {
                     tracing::warn!(node = shared.to.get(), "a node takes no entries: reconnecting");
-                    return STALLED.to_owned();
+                    patience.note_stall();
+                    return "the link made no progress".to_owned();
                 }
             }
         }
@@ -159,4 +171,23 @@ fn outgoing(
         Some((futures::stream::iter(frames), (shared, queue, ended)))
     });
     futures::stream::once(async move { hello }).chain(rest.flatten())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn patience_grows_with_stalls_until_a_link_has_lasted() {
+        let mut patience = Patience(limits::LINK_STALL_TIMEOUT);
+        patience.note_stall();
+        patience.note_answer(limits::LINK_STALL_TIMEOUT);
+        assert_eq!(patience.0, limits::LINK_STALL_TIMEOUT * 2);
+        for _ in 0..100 {
+            patience.note_stall();
+        }
+        assert_eq!(patience.0, limits::LINK_STALL_TIMEOUT_LONGEST);
+        patience.note_answer(limits::LINK_STALL_TIMEOUT_LONGEST * 2);
+        assert_eq!(patience.0, limits::LINK_STALL_TIMEOUT);
+    }
 }
