@@ -1,7 +1,7 @@
 //! Empties the folders of deleted topics. Their markers in the store are the list of this work, so
 //! it survives restarts and outages. The leader of the metadata does it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use duramen_types::{FeatureLevel, TopicId};
 use tokio::time::{Instant, sleep};
@@ -15,9 +15,9 @@ use crate::limits;
 
 #[derive(Default)]
 struct Sweeper {
-    /// The topics at the last listing or later; `None` if this leader has not listed the markers.
-    topics: Option<BTreeSet<TopicId>>,
-    /// Reveals a topic that was created and deleted between two steps.
+    /// Whether this node has listed the markers since it became the leader.
+    has_listed: bool,
+    /// Changes with each deletion, also of a topic that was created after the previous step.
     last_deleted: Option<TopicId>,
     /// When a topic may have disappeared. Its first upload may still write a marker.
     relist_since: Option<Instant>,
@@ -33,7 +33,7 @@ pub(super) async fn run(bucket: &Bucket, local: &ServingNode) {
         if local.controller() != Some(local.host.identity().node)
             || local.metadata().level() < FeatureLevel::THIRTEEN
         {
-            sweeper.topics = None;
+            sweeper.has_listed = false;
         } else if let Err(error) = sweeper.step(bucket, local).await {
             tracing::debug!(%error, "could not remove the objects of deleted topics yet");
         }
@@ -42,16 +42,14 @@ pub(super) async fn run(bucket: &Bucket, local: &ServingNode) {
 
 impl Sweeper {
     async fn step(&mut self, bucket: &Bucket, local: &ServingNode) -> Result<(), BrokerError> {
-        let topics: BTreeSet<TopicId> = local.metadata().state().topics().map(|it| it.id).collect();
         let last_deleted = local.metadata().state().last_deleted_topic();
-        let may_have_lost = last_deleted != self.last_deleted
-            || self.topics.as_ref().is_none_or(|known| !known.is_subset(&topics));
+        let may_have_lost = !self.has_listed || last_deleted != self.last_deleted;
         let is_late = self.relist_since.is_some_and(|at| at.elapsed() >= bucket.deletion_delay());
         if may_have_lost || is_late {
-            self.find(bucket, local, &topics).await?;
+            self.find(bucket, local).await?;
             self.relist_since = may_have_lost.then(Instant::now);
         }
-        self.topics = Some(topics);
+        self.has_listed = true;
         self.last_deleted = last_deleted;
         let due: Vec<TopicId> = self
             .deleted
@@ -71,18 +69,14 @@ impl Sweeper {
     }
 
     /// The markers are listed before the metadata is confirmed, so a new topic cannot appear deleted.
-    async fn find(
-        &mut self,
-        bucket: &Bucket,
-        local: &ServingNode,
-        topics: &BTreeSet<TopicId>,
-    ) -> Result<(), BrokerError> {
+    async fn find(&mut self, bucket: &Bucket, local: &ServingNode) -> Result<(), BrokerError> {
         let prefix = topics_prefix(local);
         let markers = requests::keys(bucket.store(), &prefix, &|_| true).await?;
         let unknown: Vec<DeletedTopic> = markers
             .iter()
             .filter_map(|key| TopicId::parse(key.strip_prefix(prefix.as_str())?))
-            .filter(|id| !topics.contains(id) && !self.deleted.contains_key(id))
+            .filter(|id| local.metadata().state().topic_by_id(*id).is_none())
+            .filter(|id| !self.deleted.contains_key(id))
             .map(|id| DeletedTopic { id })
             .collect();
         for topic in confirm(local, unknown).await? {
