@@ -312,6 +312,8 @@ pub struct Passed {
     pub offset: Offset,
     /// Its copies, which are sent only if it is still dead.
     pub outputs: Vec<Output<TopicPartition>>,
+    /// Whether a queue gets a copy, in `outputs` or otherwise.
+    pub has_route: bool,
 }
 
 impl Passed {

@@ -188,7 +188,9 @@ impl Explanation {
                 "the message was dropped as a dead letter, or from a queue that was too long"
             }
             End::Canceled => "the message was canceled",
-            End::Moved => "the message was forwarded or moved to another topic",
+            End::Moved => {
+                "the message was forwarded or moved to another topic, and may still wait for room there"
+            }
         };
         Self::new(Reason::Ended(Some(end)), text)
     }

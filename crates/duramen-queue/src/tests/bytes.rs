@@ -300,7 +300,7 @@ fn calls_of_level_fourteen_keep_their_bytes() {
         [26, 2, 4, 0, 0]
     );
     assert_eq!(
-        encode(Call::PassOn(vec![Passed { offset: at(3), outputs: Vec::new() }])),
-        [27, 1, 3, 0]
+        encode(Call::PassOn(vec![Passed { offset: at(3), outputs: Vec::new(), has_route: true }])),
+        [27, 1, 3, 0, 1]
     );
 }

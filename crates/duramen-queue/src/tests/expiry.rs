@@ -61,10 +61,13 @@ fn collected_dead_letters_are_passed_on_once_and_can_be_skipped() {
     let [first, second] = collect(&mut queue, None).try_into().unwrap();
     assert_eq!(collect(&mut queue, Some(first)), [second]);
     for _ in 0..2 {
-        let passed = vec![Passed { offset: second.1, outputs: Vec::new() }];
+        let passed = vec![Passed { offset: second.1, outputs: Vec::new(), has_route: true }];
         assert_eq!(queue.call(Call::PassOn(passed)), Ok(Reply::Available(true)));
     }
     assert_eq!((collect(&mut queue, None), queue.ended(End::Moved)), (vec![first], 1));
+    let unroutable = vec![Passed { offset: first.1, outputs: Vec::new(), has_route: false }];
+    assert_eq!(queue.call(Call::PassOn(unroutable)), Ok(Reply::Available(true)));
+    assert_eq!((queue.ended(End::Moved), queue.ended(End::Dropped)), (1, 1));
 }
 
 #[test]

@@ -71,6 +71,7 @@ impl<'a> Post<'a> {
         }
         self.bytes += bytes;
         self.cost += record.memory_bytes() * recipients.len().max(1);
+        let has_route = !recipients.is_empty();
         let mut outputs = Vec::new();
         let mut direct = Vec::new();
         for (recipient, target) in recipients {
@@ -84,7 +85,7 @@ impl<'a> Post<'a> {
             }
         }
         self.open.queues.add_copies(self.writer, &mut self.direct, record, &direct)?;
-        self.passed.push(Passed { offset, outputs });
+        self.passed.push(Passed { offset, outputs, has_route });
         Ok(())
     }
 
