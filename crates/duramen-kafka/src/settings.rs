@@ -151,13 +151,16 @@ pub(crate) fn of_new_queue() -> Settings {
 }
 
 /// Returns the settings of a group, sorted by name. `queue` is the queue with the same name.
-pub(crate) fn of_group(queue: Option<&Queue>) -> Vec<Setting> {
+pub(crate) fn of_group(
+    queue: Option<&Queue>,
+    available: Vec<duramen_queue::Setting>,
+) -> Vec<Setting> {
     let explicit = queue.map_or_else(of_new_queue, |queue| queue.settings.clone());
     let lease_ms = |settings: &Settings| {
         Policy::parse("", settings).map_or(0, |policy| policy.lease.as_millis()).to_string()
     };
     let mut settings = Vec::from(fixed_of_group());
-    for duramen_queue::Setting { name: key, default, expected } in duramen_queue::SETTINGS {
+    for duramen_queue::Setting { name: key, default, expected } in available {
         let own = Setting {
             name: key,
             value: explicit.get(key).map_or(default, String::as_str).to_owned(),

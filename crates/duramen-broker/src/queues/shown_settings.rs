@@ -1,7 +1,7 @@
 //! Lists the settings of a queue as the SDKs, the command and the console show them.
 
 use duramen_metadata::Settings;
-use duramen_queue::{NODE_SETTINGS, SETTINGS, keys};
+use duramen_queue::{NODE_SETTINGS, SETTINGS, Setting, keys};
 use duramen_types::FeatureLevel;
 
 use super::Queues;
@@ -25,16 +25,19 @@ pub(super) fn needs_level_fourteen(key: &str) -> bool {
 }
 
 impl Queues {
-    /// Returns each setting that the cluster's feature level has, followed by the rules.
+    /// Returns the settings that the cluster's feature level has.
     #[must_use]
-    pub fn shown_settings(&self, settings: &Settings) -> Vec<ShownSetting> {
+    pub fn available_settings(&self) -> Vec<Setting> {
         let local = self.gate.local();
         let is_older = local.is_ok_and(|it| it.metadata().level() < FeatureLevel::FOURTEEN);
+        SETTINGS.into_iter().filter(|it| !is_older || !needs_level_fourteen(it.name)).collect()
+    }
+
+    /// Returns each available setting, followed by the rules.
+    #[must_use]
+    pub fn shown_settings(&self, settings: &Settings) -> Vec<ShownSetting> {
         let mut shown = Vec::new();
-        for setting in SETTINGS {
-            if is_older && needs_level_fourteen(setting.name) {
-                continue;
-            }
+        for setting in self.available_settings() {
             let value = settings.get(setting.name);
             shown.push(ShownSetting {
                 name: setting.name.to_owned(),

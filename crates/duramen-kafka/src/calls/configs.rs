@@ -164,7 +164,7 @@ async fn find_settings(
                 .queues()
                 .known_queue(&session, name)
                 .map_err(|error| failure(&error))?;
-            Ok(settings::of_group(queue.as_deref()))
+            Ok(settings::of_group(queue.as_deref(), context.broker.queues().available_settings()))
         }
         kind => Err((code::INVALID_REQUEST, format!("resources of type {kind} have no settings"))),
     }
