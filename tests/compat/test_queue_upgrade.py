@@ -108,8 +108,11 @@ class Clients:
             "pubsub": self.take_pubsub(),
         }
 
-    def check_sent(self, text):
-        assert self.take() == dict.fromkeys(["jobs", "fifo", "azure", "pubsub"], [text]) | {"orders": [text, f"{text}, later"]}
+    def check_sent(self, text, is_strict):
+        taken = self.take()
+        if not is_strict:
+            taken["orders"].sort()
+        assert taken == dict.fromkeys(["jobs", "fifo", "azure", "pubsub"], [text]) | {"orders": [text, f"{text}, later"]}
         assert collect(lambda: drain(self.channel, "expired"), 1) == drain(self.channel, "lasting") == [text]
 
     def check_auto_delete(self, queue):
@@ -126,6 +129,8 @@ def test_queues_of_each_protocol_work_while_versions_are_mixed(tmp_path):
         with closing(Clients(nodes, 1)) as clients:
             declare_lifetimes(clients.channel)
         left = {"orders": ["old order"], "jobs": ["old job"], "fifo": ["first"], "azure": ["old job"], "pubsub": ["old event"]}
+        # Until `finalize`, a priority queue of Release 2 has several topics, and draws one by weight.
+        is_strict = len(nodes.json("queue describe amqp@orders")["topics"]) == 1
         # Node 1 is the first with the new program, and node 3 the last.
         for step, upgraded in enumerate([1, 2, 3, None]):
             if upgraded:
@@ -138,10 +143,10 @@ def test_queues_of_each_protocol_work_while_versions_are_mixed(tmp_path):
                 if step == 0:
                     assert first.take() == left
                 else:
-                    first.check_sent(f"backlog-{step - 1}")
+                    first.check_sent(f"backlog-{step - 1}", is_strict)
                 first.send(f"new-{step}")
-                last.check_sent(f"new-{step}")
+                last.check_sent(f"new-{step}", is_strict or not upgraded)
                 (first, last)[step % 2].check_auto_delete(f"temporary-{step}")
                 last.send(f"backlog-{step}")
         with closing(Clients(nodes, 2)) as clients:
-            clients.check_sent("backlog-3")
+            clients.check_sent("backlog-3", is_strict=True)
