@@ -10,9 +10,9 @@ from pathlib import Path
 
 import install
 import measure
-import present
 import startup
 import systems
+import tables
 from rows import ROWS
 
 HERE = Path(__file__).resolve().parent
@@ -25,12 +25,11 @@ EXAMPLES = """\
 examples:
   compare.py install
   compare.py run --out results.json
-  compare.py run --rows produce-1k-r3,e2e-r3 --systems duramen,kafka,nats --out results.json
+  compare.py run --rows produce-r3,e2e-r3 --systems duramen,kafka,nats --out results.json
   compare.py run --wait-quiet 60 --again 2 --out results.json
-  compare.py run --rows produce-1k-r1 --systems nats --seconds 2 --repeat 1 --out calibrate.json
+  compare.py run --baseline earlier/duramen --systems duramen-kafka,baseline-kafka
   compare.py startup
   compare.py table results.json
-  compare.py chart results.json --out charts
 """
 
 
@@ -73,6 +72,9 @@ def arguments():
         sub.add_argument("--cache", type=Path, default=CACHE, metavar="DIR",
                          help="where the systems and the client are installed "
                               "(default: %(default)s)")
+        sub.add_argument("--java", default="java", metavar="PATH", help="the program that runs Kafka")
+        sub.add_argument("--jvm", choices=systems.JVMS, default=systems.JVM,
+                         help="its settings (default: %(default)s)")
         return sub
 
     sub = command("install", "Install the other systems and the load client (needs mvn, go, cargo)")
@@ -82,16 +84,19 @@ def arguments():
     sub = command("run", "Run the measurements, each on a new cluster")
     sub.add_argument("--rows", type=names(ROWS), default=list(ROWS),
                      help="workloads to measure: %s (default: all)" % ", ".join(ROWS))
-    sub.add_argument("--systems", type=names(systems.SYSTEMS), default=list(systems.SYSTEMS),
-                     help="systems to measure: %s (default: all)" % ", ".join(systems.SYSTEMS))
-    sub.add_argument("--repeat", type=count, default=3, metavar="N",
+    sub.add_argument("--systems", type=names(systems.SYSTEMS),
+                     help="systems to measure: %s (default: %s)"
+                          % (", ".join(systems.SYSTEMS), ", ".join(measure.DEFAULT_SYSTEMS)))
+    sub.add_argument("--baseline", type=Path, metavar="PATH",
+                     help="another program of Duramen, such as an earlier release")
+    sub.add_argument("--repeat", type=count, default=5, metavar="N",
                      help="number of repetitions; tables show medians (default: %(default)s)")
     sub.add_argument("--seconds", type=seconds, default=6,
                      help="duration of a measurement (default: %(default)s)")
     sub.add_argument("--warmup", type=seconds, default=2,
                      help="duration of the warm-up (default: %(default)s)")
-    sub.add_argument("--warmup-kafka", type=seconds, default=10, metavar="SECONDS",
-                     help="the same for Kafka, whose code is compiled at run time "
+    sub.add_argument("--warmup-kafka", type=seconds, default=900, metavar="SECONDS",
+                     help="how long Kafka may take to become warm for a workload "
                           "(default: %(default)s)")
     sub.add_argument("--wait-quiet", type=seconds, default=0, metavar="SECONDS",
                      help="maximum time to wait for an idle machine before each measurement")
@@ -121,12 +126,6 @@ def arguments():
 
     sub = command("table", "Print results as Markdown")
     sub.add_argument("results", type=Path)
-    sub.add_argument("--full", action="store_true",
-                     help="print all figures, with one line per workload and system")
-
-    sub = command("chart", "Draw results as SVG, with one file per workload")
-    sub.add_argument("results", type=Path)
-    sub.add_argument("--out", type=Path, default=Path("charts"), metavar="DIR")
     return parser.parse_args()
 
 
@@ -136,8 +135,8 @@ def run_amqp(args):
             with systems.KINDS[name](systems.SYSTEMS[name], 3, Path(data), args) as cluster:
                 print(name, flush=True)
                 for row in args.rows:
-                    command = ["go", "run", ".", row, ",".join(cluster.amqp_addresses)]
-                    subprocess.run(command, cwd=HERE / "amqp", check=True)
+                    command = [install.amqp_program(args.cache), row, ",".join(cluster.amqp_addresses)]
+                    subprocess.run(command, check=True)
 
 
 def main():
@@ -150,13 +149,8 @@ def main():
         startup.run(args)
     elif args.command == "amqp":
         run_amqp(args)
-    elif args.command == "table":
-        results = json.loads(args.results.read_text())
-        print(present.full_table(results) if args.full else present.table(results))
     else:
-        results = json.loads(args.results.read_text())
-        for path in present.charts(results, args.out):
-            print(path)
+        print(tables.render(json.loads(args.results.read_text())))
     return 0
 
 

@@ -44,8 +44,12 @@ def client_program(cache):
     return cache / "client-target" / "release" / "compare-client"
 
 
-def keyed_program(cache):
-    return cache / "keyed"
+def franz_program(cache):
+    return cache / "franz"
+
+
+def amqp_program(cache):
+    return cache / "amqp"
 
 
 def install(cache, here, peers):
@@ -56,13 +60,14 @@ def install(cache, here, peers):
         find_package("rabbitmq-server", RABBITMQ_PROGRAM)
     if "kafka" in peers:
         install_kafka(cache)
-        print("building the load client for keyed records", flush=True)
-        call("go", "build", "-o", keyed_program(cache.resolve()), ".", cwd=here / "keyed")
     if "nats" in peers:
         install_nats(cache)
-    print("building the load client and librdkafka", flush=True)
-    call("cargo", "build", "--release", "--locked", "--target-dir", cache / "client-target",
-         "--manifest-path", here / "client" / "Cargo.toml", cwd=here / "client")
+    print("building the load clients", flush=True)
+    call("go", "build", "-o", franz_program(cache.resolve()), ".", cwd=here / "franz")
+    call("go", "build", "-o", amqp_program(cache.resolve()), ".", cwd=here / "amqp")
+    if set(peers) != {"kafka"}:
+        call("cargo", "build", "--release", "--locked", "--target-dir", cache / "client-target",
+             "--manifest-path", here / "client" / "Cargo.toml", cwd=here / "client")
 
 
 def install_kafka(cache):

@@ -1,5 +1,6 @@
 """Runs the measurements one after the other and writes their results."""
 
+import contextlib
 import datetime
 import json
 import os
@@ -13,6 +14,7 @@ import time
 from pathlib import Path
 
 import systems
+import warmth
 from processes import Watch, wait_for_quiet
 from rows import DISTURBED_CORES, ROWS, taken
 
@@ -22,6 +24,9 @@ FREE_GB = 14
 # Additional time for preloading, flushing and starting a cluster.
 PATIENCE_SECONDS = 240
 
+DEFAULT_SYSTEMS = ["duramen", "duramen-kafka", "kafka", "nats", "rabbitmq"]
+BASELINES = ["baseline", "baseline-kafka"]
+
 NOT_ON_DISK = {"tmpfs", "ramfs"}
 
 
@@ -29,6 +34,10 @@ def run(args):
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
     args.cache = args.cache.resolve()
     args.duramen = args.duramen.resolve()
+    if args.systems is None:
+        args.systems = DEFAULT_SYSTEMS + (BASELINES if args.baseline else [])
+    if set(args.systems) & set(BASELINES) and not args.baseline:
+        raise RuntimeError("the systems baseline and baseline-kafka need --baseline")
     data = (args.dir or args.cache / "data").resolve()
     data.mkdir(parents=True, exist_ok=True)
     kind = file_system(data)
@@ -38,46 +47,99 @@ def run(args):
     if args.append and args.out.exists():
         results = json.loads(args.out.read_text())
     results["about"] = about(args, data, kind)
-    todo = [(repeat, row, system) for repeat in range(1, args.repeat + 1)
-            for row in args.rows for system in args.systems if applies(row, system)]
-    if not todo:
+    todo = [(row, [system for system in args.systems if applies(row, system)])
+            for row in sorted(args.rows, key=lambda row: ROWS[row].nodes)]
+    if not any(chosen for _, chosen in todo):
         raise RuntimeError("none of these systems supports any of these workloads")
-    failed = 0
-    for number, (repeat, row, system) in enumerate(todo, 1):
-        began = time.monotonic()
-        result = {"row": row, "system": system, "repeat": repeat}
-        try:
-            result |= least_disturbed(row, system, data, args)
-        except (OSError, RuntimeError, ValueError, subprocess.SubprocessError) as error:
-            result["failed"] = str(error)
-            failed += 1
-        results["runs"].append(result)
-        args.out.write_text(json.dumps(results, indent=1) + "\n")
-        took = time.monotonic() - began
-        print(f"[{number}/{len(todo)}] {row} {system} {summary(row, result)} ({took:.0f} s)",
-              flush=True)
-    return 1 if failed else 0
+    with Clusters(data, args) as clusters:
+        for row, chosen in todo:
+            for result in measure_row(row, chosen, clusters, args):
+                results["runs"].append(result)
+                args.out.write_text(json.dumps(results, indent=1) + "\n")
+                print(f"{row} {result['system']} {result['repeat']}: {summary(result)}", flush=True)
+    return 1 if any("failed" in result for result in results["runs"]) else 0
+
+
+class Clusters(contextlib.ExitStack):
+    """Starts a cluster for each measurement, but keeps those that take long to warm up."""
+
+    def __init__(self, data, args):
+        super().__init__()
+        self.data, self.args, self.kept = data, args, {}
+
+    @contextlib.contextmanager
+    def start(self, system, nodes):
+        with tempfile.TemporaryDirectory(dir=self.data, prefix="run-") as directory:
+            with systems.cluster(system, nodes, Path(directory), self.args) as cluster:
+                yield cluster
+
+    def get(self, system, nodes):
+        if any(cluster.nodes != nodes for cluster in self.kept.values()):
+            self.close()
+            self.kept.clear()
+        if not is_kept(system):
+            return self.start(system, nodes)
+        if system not in self.kept:
+            self.kept[system] = self.enter_context(self.start(system, nodes))
+        return contextlib.nullcontext(self.kept[system])
+
+
+def is_kept(system):
+    return systems.KINDS[systems.SYSTEMS[system].kind].is_kept
 
 
 def applies(row, system):
     """Returns whether a system supports a workload. Not every system runs on three nodes, and
     replay does not depend on when records are synced."""
     known = systems.SYSTEMS[system]
-    if ROWS[row].bench not in systems.KINDS[known.kind].benches:
-        return False
-    if not known.durability(ROWS[row].nodes):
-        return False
-    if ROWS[row].is_keyed and system not in ("duramen", "duramen-kafka", "kafka"):
+    if not systems.KINDS[known.kind].runs(ROWS[row]) or not known.durability(ROWS[row].nodes):
         return False
     return ROWS[row].bench != "consume" or system == known.kind
 
 
-def least_disturbed(row, system, data, args):
+def measure_row(name, chosen, clusters, args):
+    """Yields the results of a row. The systems take turns, so that a ratio compares close times."""
+    row, warmed = ROWS[name], {}
+    for repeat in range(1, args.repeat + 1):
+        for system in chosen:
+            result = {"row": name, "title": row.title, "bench": row.bench, "nodes": row.nodes,
+                      "size": row.size, "system": system, "name": systems.SYSTEMS[system].name,
+                      "repeat": repeat}
+            try:
+                for cold in chosen:
+                    if is_kept(cold) and cold not in warmed:
+                        warmed[cold] = None
+                        warmed[cold] = warm_up(row, cold, clusters, args)
+                if is_kept(system):
+                    if warmed[system] is None:
+                        raise RuntimeError(f"it was not warm within {args.warmup_kafka:g} s")
+                    result["warmup_s"] = warmed[system]
+                result |= least_disturbed(row, system, clusters, args)
+            except (OSError, RuntimeError, ValueError, subprocess.SubprocessError) as error:
+                result["failed"] = str(error)
+            yield result
+    for cluster in clusters.kept.values():
+        cluster.forget(row, args)
+
+
+def warm_up(row, system, clusters, args):
+    """Repeats a workload until the JVMs are warm. Returns the seconds, or None if they are not."""
+    began, rounds = time.monotonic(), []
+    while not warmth.is_warm(rounds):
+        if time.monotonic() - began > args.warmup_kafka:
+            return None
+        report = measure(row, system, clusters, args)
+        rounds.append(warmth.Round(report["compiler_cores"], 1 / report["server_cpu_s_per_gb"]))
+        print(f"  warming up, {time.monotonic() - began:.0f} s: {summary(report)}", flush=True)
+    return round(time.monotonic() - began)
+
+
+def least_disturbed(row, system, clusters, args):
     """Repeats a disturbed measurement and returns the least disturbed result."""
     best = None
     for _ in range(1 + args.again):
         wait_for_quiet(args.wait_quiet)
-        report = measure(row, system, data, args)
+        report = measure(row, system, clusters, args)
         if best is None or taken(report) < taken(best):
             best = report
         if taken(best) <= DISTURBED_CORES:
@@ -85,31 +147,31 @@ def least_disturbed(row, system, data, args):
     return best
 
 
-def measure(name, system, data, args):
-    row = ROWS[name]
-    free = shutil.disk_usage(data).free / 1e9
+def measure(row, system, clusters, args):
+    free = shutil.disk_usage(clusters.data).free / 1e9
     if free < FREE_GB:
-        raise RuntimeError(f"{data} has only {free:.0f} GB of free space, {FREE_GB} GB are needed")
-    with tempfile.TemporaryDirectory(dir=data, prefix="run-") as directory:
-        with systems.cluster(system, row.nodes, Path(directory), args) as cluster:
-            command = cluster.client(row, args)
-            watch = Watch(cluster.pids, data, args.seconds)
-            timeout = args.seconds + cluster.warmup(args) + PATIENCE_SECONDS
-            code, output, errors = watch.run(command, timeout)
-            report = last_json(output)
-            if report is None:
-                logs = "; ".join(server.tail()[-300:] for server in cluster.servers)
-                raise RuntimeError(f"the client exited with {code}: {errors[-500:]} {logs}")
-            cluster.check()
-            if not report.get("records"):
-                raise RuntimeError(f"no records within the measured window: {report.get('error')}")
+        raise RuntimeError(f"{clusters.data} has only {free:.0f} GB of free space, {FREE_GB} GB are needed")
+    with clusters.get(system, row.nodes) as cluster:
+        watch = Watch(cluster.pids, clusters.data, args.seconds)
+        compiled, began = warmth.compiler_seconds(cluster.pids), time.monotonic()
+        timeout = args.seconds + args.warmup + PATIENCE_SECONDS
+        code, output, errors = watch.run(cluster.client(row, args), timeout)
+        report = last_json(output)
+        if report is None:
+            logs = "; ".join(server.tail()[-300:] for server in cluster.servers)
+            raise RuntimeError(f"the client exited with {code}: {errors[-500:]} {logs}")
+        cluster.check()
+        if code != 0 or report.get("errors") or not report.get("records"):
+            raise RuntimeError(f"the client has failed: {report.get('error')}")
+        compiled = warmth.compiler_seconds(cluster.pids) - compiled
+        report["compiler_cores"] = round(compiled / (time.monotonic() - began), 3)
     # Write back all data now, so that it does not disturb the next measurement.
     os.sync()
+    report["server_us"] = report["server_cpu_s_per_gb"] * row.size / 1e3
     report["server_rss_anon_mb"] = round(watch.rss_anon_mb, 1)
     report["disk_mb_per_s"] = watch.disk_mb_per_s()
     report["other_cores"] = watch.other_cores
     report["stolen_cores"] = watch.stolen_cores
-    report["exit_code"] = code
     return report
 
 
@@ -128,25 +190,14 @@ def last_json(output):
     return value if isinstance(value, dict) else None
 
 
-def summary(row, result):
+def summary(result):
     if "failed" in result:
         return "FAILED: " + result["failed"]
-    text = f"{result.get('mb_per_s', 0):.1f} MB/s"
-    if ROWS[row].bench == "queue":
-        text = f"{result['records_per_s']:,.0f} messages/s"
-    if ROWS[row].bench == "e2e":
-        text = "p50 {p50_us} p99 {p99_us} p99.9 {p999_us} max {max_us} us".format(**result)
-    if result.get("server_cpu_s_per_gb") is not None:
-        text += f", server {result['server_cpu_s_per_gb']:.2f} s/GB"
-    if result.get("client_cpu_s_per_gb") is not None:
-        text += f", client {result['client_cpu_s_per_gb']:.2f} s/GB"
-    if result["disk_mb_per_s"] is not None:
-        text += f", disk {result['disk_mb_per_s']:.0f} MB/s"
-    text += (f", {result['server_rss_anon_mb']:.0f} MB, other processes "
-             f"{result['other_cores']} and host {result['stolen_cores']} cores")
-    if result.get("errors") or result.get("exit_code"):
-        text += f", {result.get('errors')} errors: {result.get('error')}"
-    return text
+    text = f"{result['records_per_s']:,.0f}/s at {result['server_us']:,.2f} µs"
+    if result.get("p50_us"):
+        text += f", p50 {result['p50_us'] / 1e3:.1f} and p99 {result['p99_us'] / 1e3:.1f} ms"
+    return text + (f", {result['server_rss_anon_mb']:.0f} MB, disk {result['disk_mb_per_s']} MB/s; "
+                   f"cores of the compiler {result['compiler_cores']}, of others {taken(result):.2f}")
 
 
 def about(args, data, kind):
@@ -170,7 +221,6 @@ def about(args, data, kind):
         "versions": systems.versions(args.systems, args),
         "seconds": args.seconds,
         "warmup": args.warmup,
-        "warmup_kafka": args.warmup_kafka,
         "repeat": args.repeat,
     }
 

@@ -2,10 +2,11 @@
 
 from dataclasses import dataclass
 
-
 # A measurement counts as disturbed if other processes used at least this many cores. Smaller values
 # are the kernel's own work for the servers.
 DISTURBED_CORES = 0.3
+
+LARGE_BATCH_BYTES = 1_000_000
 
 
 def taken(report):
@@ -17,49 +18,53 @@ def taken(report):
 class Row:
     bench: str
     title: str
-    # The column's title in tables.
-    short: str
-    size: int = 1024
-    nodes: int = 1
+    nodes: int
+    size: int = 1000
     partitions: int = 1
+    # The largest batch. With 0, each record is written alone.
+    batch_bytes: int = LARGE_BATCH_BYTES
+    linger_ms: int = 5
+    # Clients that run at a time; the consumers of an end-to-end row.
+    clients: int = 1
     preload_mb: int = 0
     # Messages that the consumer of a queue acknowledges together.
     batch: int = 1
     # Records per second of an end-to-end row.
     rate: int = 1000
-    # Whether each record of an end-to-end row has its own key, and waits 5 ms for its batch.
-    is_keyed: bool = False
+    # Seconds in which a new topic gets its files, before the usual warm-up.
+    settling: int = 0
+
+    @property
+    def is_plain(self) -> bool:
+        """Whether systems without Kafka's partitions and batches can run it."""
+        return self.partitions == 1 and self.clients == 1 and self.batch_bytes == LARGE_BATCH_BYTES
 
 
-def keyed(partitions, rate):
-    short = f"{partitions:,} partition{'s' if partitions > 1 else ''} at {rate:,}/s"
-    return Row("e2e", f"Keyed records, {short}", short, size=1000, nodes=3,
-               partitions=partitions, rate=rate, is_keyed=True)
+def on_both(name: str, bench: str, title: str, **shape: int) -> dict[str, Row]:
+    return {f"{name}-r{nodes}": Row(bench, title, nodes, **shape) for nodes in (1, 3)}
 
 
 ROWS = {
-    "produce-1k-r1": Row("produce", "Produce 1 KiB, one node", "1 KiB"),
-    "produce-1k-r3": Row("produce", "Produce 1 KiB, three replicas", "1 KiB", nodes=3),
-    "produce-100-r1": Row("produce", "Produce 100 B, one node", "100 B", size=100),
-    "produce-100-r3": Row("produce", "Produce 100 B, three replicas", "100 B", size=100, nodes=3),
-    "produce-1k-8p-r1": Row(
-        "produce", "Produce 1 KiB to 8 partitions, one node", "1 KiB × 8 partitions",
-        partitions=8),
-    "produce-1k-8p-r3": Row(
-        "produce", "Produce 1 KiB to 8 partitions, three replicas", "1 KiB × 8 partitions",
-        nodes=3, partitions=8),
-    "e2e-r1": Row("e2e", "End to end at 1,000 records/s, one node", "end to end at 1,000/s"),
-    "e2e-r3": Row(
-        "e2e", "End to end at 1,000 records/s, three replicas", "end to end at 1,000/s", nodes=3),
-    **{f"keyed-{partitions}p-{rate}": keyed(partitions, rate) for partitions, rate in [
-        (1, 5000), (12, 5000), (100, 5000), (1000, 5000), (1, 500), (1000, 500)]},
-    "replay-1k": Row("consume", "Replay 1 KiB, one node", "replay 1 KiB", preload_mb=1000),
-    "replay-100": Row(
-        "consume", "Replay 100 B, one node", "replay 100 B", size=100, preload_mb=400),
-    "queue-batches-r3": Row(
-        "queue", "Queue of 100 B messages in batches, three replicas", "queue, batches",
-        size=100, nodes=3, batch=500),
-    "queue-single-r3": Row(
-        "queue", "Queue of 100 B messages one by one, three replicas", "queue, one by one",
-        size=100, nodes=3),
+    **on_both("produce", "produce", "produce batches of 1 MB"),
+    **on_both("produce-100", "produce", "the same with records of 100 bytes", size=100),
+    **on_both("produce-16k", "produce", "produce batches of 16 kB to 100 partitions",
+              partitions=100, batch_bytes=16_384),
+    **on_both("wait-1", "wait", "one client waits for each record", partitions=12),
+    **on_both("wait-200", "wait", "200 clients wait for each record", partitions=12, clients=200),
+    **on_both("e2e", "e2e", "1,000 records/s through one partition", linger_ms=0),
+    **on_both("turn-100", "e2e", "5,000 records/s over 100 partitions", partitions=100, rate=5000,
+              settling=6),
+    "turn-1000-r3": Row("e2e", "5,000 records/s over 1,000 partitions", 3, partitions=1000, rate=5000,
+                        settling=20),
+    "follow-r1": Row("e2e", "100 consumers follow 200 records/s", 1,
+                     partitions=12, clients=100, rate=200, linger_ms=0),
+    "replay-r1": Row("consume", "replay batches of 1 MB", 1, preload_mb=1000),
+    "replay-single-r1": Row("consume", "replay batches of one record", 1,
+                            partitions=12, batch_bytes=0, preload_mb=36),
+    "transactions-r3": Row("transactions", "32 clients commit transactions on three partitions", 3,
+                           partitions=12, clients=32),
+    "commits-r3": Row("commits", "32 groups commit offsets", 3, partitions=12, clients=32),
+    "queue-batches-r3": Row("queue", "queue of 100 bytes, in batches", 3, size=100, batch=500),
+    "queue-single-r3": Row("queue", "queue of 100 bytes, one by one", 3, size=100),
+    "get-r1": Row("get", "one client gets and acknowledges each message of AMQP", 1, size=100),
 }

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 import install
 from processes import Server, free_ports, wait_for_port
-from rows import ROWS
+from rows import LARGE_BATCH_BYTES
 
 HOST = "127.0.0.1"
 READY_SECONDS = 120
@@ -19,9 +19,14 @@ READY_SECONDS = 120
 # Maximum memory for Redis.
 REDIS_MEMORY = "6gb"
 
-JAVA = ["java", "-server", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20",
-        "-XX:InitiatingHeapOccupancyPercent=35", "-XX:+ExplicitGCInvokesConcurrent",
-        "-Djava.awt.headless=true"]
+# Settings of Kafka's JVM. The first is that of its start script. README.md compares them.
+JVMS = {
+    "g1": ["-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35",
+           "-XX:+ExplicitGCInvokesConcurrent"],
+    "parallel": ["-XX:+UseParallelGC"],
+    "c1": ["-XX:+UseParallelGC", "-XX:TieredStopAtLevel=1"],
+}
+JVM = "parallel"
 
 
 @dataclass(frozen=True)
@@ -41,8 +46,11 @@ class System:
 
 SYSTEMS = {
     "duramen": System("Duramen", "duramen", True, "fsync", "fsync on a majority"),
-    "duramen-kafka": System("Duramen, Kafka's client", "duramen-kafka", True,
+    "duramen-kafka": System("Duramen, franz-go", "duramen-kafka", True,
                             "fsync", "fsync on a majority"),
+    "baseline": System("baseline", "baseline", True, "fsync", "fsync on a majority"),
+    "baseline-kafka": System("baseline, franz-go", "baseline-kafka", True,
+                             "fsync", "fsync on a majority"),
     "kafka": System("Kafka", "kafka", False, "page cache", "page cache of all in sync"),
     "kafka-fsync": System("Kafka, flush.messages=1", "kafka", True,
                           "fsync", "fsync on all in sync"),
@@ -60,6 +68,8 @@ class Cluster:
     """Nodes on loopback with their data in one directory, and the matching client command."""
 
     benches = ("produce", "consume", "e2e")
+    # Whether the same processes serve all measurements, because they take long to warm up.
+    is_kept = False
 
     def __init__(self, system, nodes, data, args):
         self.system, self.nodes, self.data, self.args = system, nodes, data, args
@@ -101,33 +111,45 @@ class Cluster:
         """Returns the client's command line without the flags that all clients share."""
         raise NotImplementedError
 
+    @classmethod
+    def runs(cls, row):
+        return row.bench in cls.benches and row.is_plain
+
     def client(self, row, args):
         command = self.command(row, args) + [
             "--servers", ",".join(self.addresses), "--pids", ",".join(map(str, self.pids)),
             "--size", row.size, "--partitions", row.partitions, "--replicas", self.nodes,
-            "--seconds", args.seconds, "--warmup", self.warmup(args)]
+            "--seconds", args.seconds, "--warmup", args.warmup + (0 if self.is_kept else row.settling)]
         if row.bench == "consume":
             command += ["--preload-mb", row.preload_mb]
-        else:
-            linger_ms = 0 if row.bench == "e2e" and not row.is_keyed else 5
-            command += ["--linger-ms", linger_ms] if self.lingers else []
         if row.bench == "e2e":
             command += ["--rate", row.rate]
         if row.bench == "queue":
             command += ["--batch", row.batch, "--backlog", 30_000, *self.consumers]
         return command
 
-    lingers = True
-    consumers = ["--prefetch", 4000]
+    def get_client(self, args):
+        return [install.amqp_program(args.cache), "get", ",".join(self.amqp_addresses),
+                args.seconds, *self.pids]
 
-    def warmup(self, args):
-        return args.warmup
+    def forget(self, row, args):
+        """Deletes what the measurements of a row have left in a kept cluster."""
+
+    consumers = ["--prefetch", 4000]
 
 
 class Duramen(Cluster):
     # A worker has one call in flight. The other systems stream to their consumer.
     consumers = ["--workers", 4, "--prefetch", 1000]
-    benches = (*Cluster.benches, "queue")
+    benches = (*Cluster.benches, "queue", "get")
+
+    @classmethod
+    def runs(cls, row):
+        return row.bench in cls.benches and row.clients == 1
+
+    @property
+    def program(self):
+        return self.args.duramen
 
     def start(self):
         ports = free_ports(5 * self.nodes)
@@ -139,7 +161,7 @@ class Duramen(Cluster):
         env = {k: v for k, v in os.environ.items() if not k.startswith("DURAMEN_")}
         for node in self.ids():
             self.spawn(node, [
-                self.args.duramen, "server", "--id", node, "--dir", self.data / str(node),
+                self.program, "server", "--id", node, "--dir", self.data / str(node),
                 "--listen", self.addresses[node - 1], "--http-listen", https[node - 1],
                 "--peer-listen", addresses[2 * self.nodes + node - 1],
                 "--kafka-listen", self.kafka_addresses[node - 1], "--group-initial-delay-ms", 0,
@@ -152,27 +174,52 @@ class Duramen(Cluster):
                 raise RuntimeError("Duramen did not become ready")
             time.sleep(0.01)
 
+    def client(self, row, args):
+        return self.get_client(args) if row.bench == "get" else super().client(row, args)
+
     def command(self, row, args):
-        return [args.duramen, "bench", row.bench, "--json"]
+        command = [self.program, "bench", row.bench, "--json"]
+        if row.bench != "consume":
+            command += ["--linger-ms", row.linger_ms]
+        if row.batch_bytes < LARGE_BATCH_BYTES:
+            command += ["--batch-records", max(1, row.batch_bytes // row.size)]
+        return command
 
 
 class DuramenKafka(Duramen):
     """The same servers, with the client that measures Kafka."""
 
-    benches = Cluster.benches
+    @classmethod
+    def runs(cls, row):
+        return Kafka.runs(row)
 
     def start(self):
         super().start()
         self.addresses = self.kafka_addresses
 
     def command(self, row, args):
-        return kafka_client(row, args)
+        return franz_client(row, args)
 
 
-def kafka_client(row, args):
-    if row.is_keyed:
-        return [install.keyed_program(args.cache)]
-    return [install.client_program(args.cache), row.bench, "--peer", "kafka"]
+class Baseline(Duramen):
+    """Another program of Duramen, such as an earlier release."""
+
+    @property
+    def program(self):
+        return self.args.baseline
+
+
+class BaselineKafka(DuramenKafka):
+    @property
+    def program(self):
+        return self.args.baseline
+
+
+def franz_client(row, args):
+    command = [install.franz_program(args.cache), row.bench, "--clients", row.clients,
+               "--batch-bytes", row.batch_bytes, "--linger-ms", row.linger_ms]
+    # At full speed, a few measurements would fill the disk. Other topics take long to create or fill.
+    return command if row.bench == "produce" else [*command, "--keep"]
 
 
 def is_ready(url):
@@ -184,7 +231,15 @@ def is_ready(url):
 
 
 class Kafka(Cluster):
+    benches = (*Cluster.benches, "wait", "transactions", "commits")
+    is_kept = True
+
+    @classmethod
+    def runs(cls, row):
+        return row.bench in cls.benches
+
     def start(self):
+        java = [self.args.java, *JVMS[self.args.jvm], "-XX:-UseDynamicNumberOfCompilerThreads"]
         ports = free_ports(2 * self.nodes)
         self.addresses = [f"{HOST}:{port}" for port in ports[:self.nodes]]
         controllers = [f"{HOST}:{port}" for port in ports[self.nodes:]]
@@ -209,14 +264,18 @@ class Kafka(Cluster):
                 "num.io.threads=2",
                 "log.retention.ms=-1",
                 "auto.create.topics.enable=false",
-                # Create the topic for consumer groups with one partition instead of 50.
-                "offsets.topic.num.partitions=1",
-                "offsets.topic.replication.factor=1",
+                "log.segment.delete.delay.ms=0",
+                # As many partitions as Duramen has shards. The default of 50 shares fewer writes.
+                "offsets.topic.num.partitions=16",
+                f"offsets.topic.replication.factor={self.nodes}",
+                "transaction.state.log.num.partitions=16",
+                f"transaction.state.log.replication.factor={self.nodes}",
+                f"transaction.state.log.min.isr={min(2, self.nodes)}",
                 "group.initial.rebalance.delay.ms=0",
                 ""]))
             with open(self.data / f"format-{node}", "wb") as output:
                 formatting.append(subprocess.Popen(
-                    [*JAVA, "-Xmx256m", *classpath, "kafka.tools.StorageTool", "format",
+                    [self.args.java, *JVMS["c1"], "-Xmx256m", *classpath, "kafka.tools.StorageTool", "format",
                      "-t", cluster, "-c", file],
                     stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.STDOUT))
         for node, process in zip(self.ids(), formatting):
@@ -227,17 +286,15 @@ class Kafka(Cluster):
             if code != 0:
                 output = (self.data / f"format-{node}").read_text(errors="replace")
                 raise RuntimeError(f"could not format Kafka's storage: {output[-500:]}")
-        heap = "1g" if self.nodes == 1 else "512m"
         for node in self.ids():
-            self.spawn(node, [*JAVA, f"-Xms{heap}", f"-Xmx{heap}", *classpath,
+            self.spawn(node, [*java, "-Xms1g", "-Xmx1g", *classpath,
                               "kafka.Kafka", self.data / f"{node}.properties"])
 
     def command(self, row, args):
-        options = ["--topic-option", "flush.messages=1"] if self.system.is_durable else []
-        return [*kafka_client(row, args), *options]
+        return [*franz_client(row, args), *(["--flush"] if self.system.is_durable else [])]
 
-    def warmup(self, args):
-        return args.warmup_kafka
+    def forget(self, row, args):
+        output_of(install.franz_program(args.cache), "delete", "--servers", ",".join(self.addresses))
 
 
 class Nats(Cluster):
@@ -279,7 +336,10 @@ class Nats(Cluster):
 
 
 class RabbitMq(Cluster):
-    benches = ("queue",)
+    benches = ("queue", "get")
+
+    def client(self, row, args):
+        return self.get_client(args) if row.bench == "get" else super().client(row, args)
 
     def start(self):
         mapper, *ports = free_ports(1 + 2 * self.nodes)
@@ -358,8 +418,8 @@ class Redis(Cluster):
         return [install.client_program(args.cache), row.bench, "--peer", "redis", *options]
 
 
-KINDS = {"duramen": Duramen, "duramen-kafka": DuramenKafka, "kafka": Kafka, "nats": Nats,
-         "rabbitmq": RabbitMq, "redis": Redis}
+KINDS = {"duramen": Duramen, "duramen-kafka": DuramenKafka, "baseline": Baseline,
+         "baseline-kafka": BaselineKafka, "kafka": Kafka, "nats": Nats, "rabbitmq": RabbitMq, "redis": Redis}
 
 
 def cluster(name, nodes, data, args):
@@ -371,23 +431,25 @@ def versions(chosen, args):
     """Returns the versions of the measured systems, as reported by them."""
     found = {}
     for kind in {SYSTEMS[name].kind for name in chosen}:
-        if kind.startswith("duramen"):
-            if not args.duramen.is_file():
-                raise RuntimeError(f"{args.duramen} does not exist: run cargo build --release -p duramen")
-            found[kind] = output_of(args.duramen, "--version")
+        own = {"duramen": args.duramen, "baseline": args.baseline}.get(kind.split("-")[0])
+        if own:
+            if not own.is_file():
+                raise RuntimeError(f"{own} does not exist: run cargo install --locked --path crates/duramen")
+            found[kind.split("-")[0]] = output_of(own, "--version")
             continue
         peer = {"kafka": install.kafka_dir(args.cache), "nats": install.nats_program(args.cache),
                 "rabbitmq": install.RABBITMQ_PROGRAM, "redis": install.redis_program()}[kind]
-        clients = {kafka_client(ROWS[row], args)[0] for row in args.rows}
-        for path in (*(clients if kind == "kafka" else [install.client_program(args.cache)]), peer):
-            if path is None or not path.exists():
-                raise RuntimeError(f"{path or kind} does not exist: run compare.py install")
+        if peer is None or not peer.exists():
+            raise RuntimeError(f"{peer or kind} does not exist: run compare.py install")
         if kind == "rabbitmq":
             # The program is in a directory such as rabbitmq_server-3.10.8/sbin.
             found[kind] = peer.resolve().parent.parent.name.replace("_server-", " ")
             continue
-        found[kind] = (f"kafka {install.KAFKA_VERSION}" if kind == "kafka"
-                       else output_of(peer, "--version"))
+        if kind == "kafka":
+            java = " ".join(output_of(args.java, "--version").split()[:2])
+            found[kind] = f"kafka {install.KAFKA_VERSION} on {java} ({' '.join(JVMS[args.jvm])})"
+            continue
+        found[kind] = output_of(peer, "--version")
         if kind == "redis":
             # The output also has a checksum, the allocator and more: "Redis server v=7.0.15
             # sha=...".
@@ -397,4 +459,4 @@ def versions(chosen, args):
 
 def output_of(*command):
     return subprocess.run(command, capture_output=True, text=True, check=True,
-                          timeout=30).stdout.strip()
+                          timeout=READY_SECONDS).stdout.strip()

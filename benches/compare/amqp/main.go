@@ -16,8 +16,9 @@ var servers []string
 
 func main() {
 	rows := map[string]func(){"rpc": rpc, "churn": churn, "bindings": bindings, "backlog": backlog, "queues": queues}
-	if len(os.Args) != 3 || rows[os.Args[1]] == nil {
-		log.Fatal("usage: amqp rpc|churn|bindings|backlog|queues HOST:PORT,...")
+	rows["get"] = func() { get(os.Args[3:]) }
+	if len(os.Args) < 3 || rows[os.Args[1]] == nil {
+		log.Fatal("usage: amqp rpc|churn|bindings|backlog|queues HOST:PORT,... or amqp get HOST:PORT,... SECONDS PID...")
 	}
 	time.AfterFunc(10*time.Minute, func() { log.Fatal("not finished after ten minutes") })
 	servers = strings.Split(os.Args[2], ",")

@@ -2,7 +2,6 @@
 //! `duramen bench` runs on Duramen, measures them in the same way, and prints a JSON object with
 //! the same fields.
 
-mod kafka;
 mod nats;
 mod payload;
 mod queue;
@@ -47,7 +46,6 @@ enum Bench {
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Peer {
-    Kafka,
     Nats,
     Rabbitmq,
     Redis,
@@ -79,9 +77,6 @@ pub(crate) struct Load {
     /// Duration of the warm-up, in seconds
     #[arg(long, default_value_t = 2.0)]
     warmup: f64,
-    /// How long a batch waits for more records, in milliseconds (Kafka)
-    #[arg(long, default_value_t = 5)]
-    linger_ms: u32,
     /// Records per second (end to end)
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     rate: u32,
@@ -103,12 +98,6 @@ pub(crate) struct Load {
     /// Send pipelines as transactions, which are synced together (Redis)
     #[arg(long)]
     transactions: bool,
-    /// A topic option, such as flush.messages=1 (Kafka)
-    #[arg(long, value_name = "NAME=VALUE")]
-    topic_option: Vec<String>,
-    /// An option of librdkafka's producer, such as max.in.flight=5 (Kafka)
-    #[arg(long, value_name = "NAME=VALUE")]
-    client_option: Vec<String>,
 }
 
 impl Load {
@@ -163,7 +152,6 @@ fn fail(error: &str) -> ExitCode {
 
 fn produce(load: &Load) -> Result<Counted, Error> {
     match load.peer {
-        Peer::Kafka => kafka::produce(load),
         Peer::Nats => nats::produce(load),
         Peer::Rabbitmq => Err(UNSUPPORTED.into()),
         Peer::Redis => redis::produce(load),
@@ -172,7 +160,6 @@ fn produce(load: &Load) -> Result<Counted, Error> {
 
 fn consume(load: &Load) -> Result<Counted, Error> {
     match load.peer {
-        Peer::Kafka => kafka::consume(load),
         Peer::Nats => nats::consume(load),
         Peer::Rabbitmq => Err(UNSUPPORTED.into()),
         Peer::Redis => redis::consume(load),
@@ -181,7 +168,6 @@ fn consume(load: &Load) -> Result<Counted, Error> {
 
 fn e2e(load: &Load) -> Result<Counted, Error> {
     match load.peer {
-        Peer::Kafka => kafka::e2e(load),
         Peer::Nats => nats::e2e(load),
         Peer::Rabbitmq => Err(UNSUPPORTED.into()),
         Peer::Redis => redis::e2e(load),
@@ -195,6 +181,6 @@ fn queue(load: &Load) -> Result<Counted, Error> {
     match load.peer {
         Peer::Nats => nats::queue(load),
         Peer::Rabbitmq => rabbitmq::queue(load),
-        Peer::Kafka | Peer::Redis => Err(UNSUPPORTED.into()),
+        Peer::Redis => Err(UNSUPPORTED.into()),
     }
 }

@@ -60,7 +60,7 @@ mod tests {
     use crate::{Bench, Command};
 
     fn received(values: usize) -> Received {
-        let command = ["client", "e2e", "--peer", "kafka", "--servers", "host:1"];
+        let command = ["client", "e2e", "--peer", "nats", "--servers", "host:1"];
         let Bench::E2e(load) = Command::parse_from(command).bench else { unreachable!() };
         let mut received = Received::new(Schedule::new(&load));
         (0..values).for_each(|_| received.take(&[0; 8]));
