@@ -114,7 +114,7 @@ fn transactions_are_atomic_and_compaction_keeps_the_last_values() {
 #[test]
 #[ignore = "long"]
 fn features_meet_without_a_loss_while_settings_change() {
-    for seed in [1, 2] {
+    for seed in [2, 3] {
         let outcome: serde_json::Value = simulate(seed, &["--mixed", "--json"]).parse().unwrap();
         assert_eq!(outcome["figures"]["group"]["cold_replays"].is_u64(), seed == 2, "{outcome}");
         for event in ["backups", "restores", "deletions", "transactions_aborted"] {

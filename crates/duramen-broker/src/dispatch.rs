@@ -74,13 +74,21 @@ impl NewReplica for Opening<'_> {
 
     fn attach(self: Box<Self>, group: &Arc<RaftGroup>) -> Attachments {
         let Dispatch { features, local } = self.dispatch;
+        let writes = features.log.write_queue(group);
+        let pace = Arc::clone(&writes.pace);
         let mut all: Vec<Box<dyn Any + Send + Sync>> = vec![
-            Box::new(features.log.write_queue(group)),
+            Box::new(writes),
             Box::new(ReplicaQueues::default()),
             Box::new(ReplicaTier::default()),
         ];
         if let Some(copy) = self.shard {
-            all.push(Box::new(features.groups.start_shard(local, self.partition, group, copy)));
+            all.push(Box::new(features.groups.start_shard(
+                local,
+                self.partition,
+                group,
+                copy,
+                pace,
+            )));
         }
         all.into()
     }

@@ -19,6 +19,7 @@ mod session;
 pub(crate) mod shard;
 mod shards;
 mod transactions;
+mod unfinished;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,6 +42,7 @@ use crate::access::serving_node::ServingNode;
 use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::options::GroupOptions;
+use crate::pace::Pace;
 
 pub use self::classic::calls::ClassicDescription;
 pub use self::consumer::{ConsumerAnswer, ConsumerDescription, ConsumerHeartbeat, ConsumerState};
@@ -127,8 +129,9 @@ impl Groups {
         id: PartitionId,
         group: &Arc<RaftGroup>,
         copy: Arc<ShardCopy>,
+        pace: Arc<Pace>,
     ) -> ShardHandle {
-        let shard = Shard::new(local, &self.options, id, Arc::clone(group), copy);
+        let shard = Shard::new(local, &self.options, id, Arc::clone(group), copy, pace);
         ShardHandle::start(shard, self.options.assignor)
     }
 

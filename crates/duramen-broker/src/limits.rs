@@ -68,6 +68,12 @@ pub const BUSY_ENTRY_TIME: Duration = Duration::from_millis(500);
 /// busy while all these turns are taken. Values from 4 to 32 perform alike.
 pub const BUSY_NODE_TURNS: usize = 16;
 
+/// A turn that takes this long has waited for the processor: several entries were ahead of it.
+pub const SLOW_TURN: Duration = Duration::from_micros(300);
+
+/// A node counts as busy for this long after such a turn.
+pub const BUSY_AFTER_TURN: Duration = Duration::from_millis(20);
+
 /// An entry of this size is not small: its bytes cost about as much as the entry itself.
 pub const SMALL_ENTRY_BYTES: usize = 64 << 10;
 
@@ -237,6 +243,9 @@ pub const OUTPUT_RETRY: Duration = Duration::from_millis(250);
 
 /// Calls with replies of workers that one partition has in flight. Further replies are discarded.
 pub const REPLY_CALLS: usize = 256;
+
+/// How long the last command of a transaction waits for the first one of the next.
+pub const TRANSACTION_FINISH_DELAY: Duration = Duration::from_millis(100);
 
 /// How often coordinators look for transactions that have timed out or have not finished.
 pub const TRANSACTION_SWEEP_INTERVAL: Duration = Duration::from_millis(500);

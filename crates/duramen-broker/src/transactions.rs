@@ -1,7 +1,8 @@
 //! Transactions. The group shards coordinate them, with the state machines of `duramen-transaction`.
 //!
 //! 1. The producer adds a participant at the coordinator, or the participant does so for it.
-//! 2. Before its first write, the participant asks the coordinator for the transaction, and begins it.
+//! 2. Before its first write, the participant asks the coordinator for the transaction. It begins
+//!    it together with that write.
 //! 3. The coordinator commits the verdict, sends it to all participants, and then finishes.
 //!
 //! Every call between nodes can be lost, repeated or delayed. `sweep` repeats unfinished work.
@@ -83,7 +84,7 @@ impl Transactions {
         let shard = || groups::find(local, at.partition);
         let reply = match call {
             TransactionCall::Join(membership, participant) => {
-                Reply::Open(coordinator::include(&*shard()?, &membership, vec![participant]).await?)
+                Reply::Open(self.include(&shard()?, &membership, vec![participant]).await?)
             }
             TransactionCall::Inquire(transaction) => {
                 let shard = shard()?;

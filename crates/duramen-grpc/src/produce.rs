@@ -34,7 +34,7 @@ pub(crate) async fn queue(
 fn from_wire(mut request: v1::ProduceRequest) -> Result<ProduceRequest, BrokerError> {
     let payload = translate::payload(&mut request)?;
     Ok(ProduceRequest {
-        transactional_id: None,
+        transaction: None,
         topic_id: translate::topic_id(&request.topic_id)?,
         topic: request.topic,
         partition: PartitionId::new(request.partition),

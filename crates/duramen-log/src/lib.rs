@@ -63,7 +63,7 @@ pub use error::{FrameFault, LogError, OpenError};
 pub use frame::{Frame, FrameHeader, FrameKind, NewFrame, PayloadSum};
 pub use journal::{Added, Batch, Journal, JournalContent, JournalError, JournalOwner};
 pub use limits::{CANONICAL_HEADER_BYTES, FRAME_OVERHEAD_BYTES, JOURNAL_BYTES, STATE_BYTES_MAX};
-pub use log::{Fate, Import, Log, Rewrite};
+pub use log::{Fate, Import, Log, Rewrite, Run, Runs};
 pub use memory::{Counted, LogMemory, LogMemoryLimits, Share};
 pub use options::{LogIdentity, LogOptions};
 pub use report::{DamagedRange, Recovery, TornTail};

@@ -32,6 +32,9 @@ pub(crate) const TAIL_CACHE_FRAMES: usize = 256;
 /// A log keeps this much of its tail cache while the node's is full: enough for a few small frames.
 pub(crate) const TAIL_BYTES_KEPT: u64 = 16 << 10;
 
+/// A log keeps its tail for readers until it has aged this often without a read: about ten seconds.
+pub(crate) const TAIL_READER_AGES: u8 = 64;
+
 /// An active segment keeps half to all of this many sparse entries while the node's memory for them
 /// is full. A search then passes about a 500th of the segment.
 pub(crate) const INDEX_ENTRIES_KEPT: usize = 1_024;
@@ -83,6 +86,12 @@ pub(crate) const HEADER_CHUNK_BYTES: usize = 16 << 10;
 
 /// A payload of this size gets a `pread` of its own, which costs less than copying a part of it twice.
 pub(crate) const LARGE_PAYLOAD_BYTES: usize = 64 << 10;
+
+/// Smaller payloads are copied together when their headers are not needed.
+pub(crate) const JOINED_PAYLOAD_BYTES: usize = 8 << 10;
+
+/// Size of a `pread` of such payloads. Its buffer is reused at once, and stays in the processor's cache.
+pub(crate) const JOINED_CHUNK_BYTES: usize = 64 << 10;
 
 /// Maximum read-ahead of a `pread`: a megabyte of small frames with their surrounding headers.
 pub(crate) const READ_CHUNK_BYTES_MAX: usize = 17 << 16;

@@ -9,6 +9,7 @@ mod open;
 mod plan;
 mod read;
 mod rewrite;
+mod runs;
 mod sync;
 mod trim;
 mod truncate;
@@ -28,6 +29,7 @@ pub use self::import::Import;
 use self::journaled::Journaled;
 pub(crate) use self::journaled::{Mark, Refusal};
 pub use self::rewrite::{Fate, Rewrite};
+pub use self::runs::{Run, Runs};
 use self::usage::Usage;
 use crate::boundary::Boundary;
 use crate::error::LogError;
@@ -328,6 +330,15 @@ impl Log {
         let mut state = self.state();
         let written_end = state.written_end;
         state.cache.age(written_end);
+        state.fit_memory();
+    }
+
+    /// Tells the log that its replicas no longer need the frames before an index. They leave the
+    /// memory once they are written, unless records were read recently.
+    pub fn release_tail(&self, end: LogIndex) {
+        let mut state = self.state();
+        let end = end.min(state.written_end);
+        state.cache.release(end);
         state.fit_memory();
     }
 

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use duramen_types::{LogIndex, Offset};
 
 use crate::frame::{Frame, FrameHeader};
-use crate::limits::TAIL_CACHE_FRAMES;
+use crate::limits::{TAIL_BYTES_KEPT, TAIL_CACHE_FRAMES, TAIL_READER_AGES};
 
 /// The latest frames.
 ///
@@ -22,11 +22,20 @@ pub(crate) struct TailCache {
     /// For how many more calls of [`age`](Self::age) the newest frame is kept, regardless of the
     /// share.
     fresh: u8,
+    /// For how many more such calls a reader of records is expected.
+    is_read_for: u8,
 }
 
 impl TailCache {
     pub(crate) fn new(bytes_max: u64) -> Self {
-        Self { frames: VecDeque::new(), bytes: 0, bytes_max, bytes_share: u64::MAX, fresh: 0 }
+        Self {
+            frames: VecDeque::new(),
+            bytes: 0,
+            bytes_max,
+            bytes_share: u64::MAX,
+            fresh: 0,
+            is_read_for: 0,
+        }
     }
 
     pub(crate) fn set_bytes_max(&mut self, bytes_max: u64, written_end: LogIndex) {
@@ -49,10 +58,21 @@ impl TailCache {
 
     /// Called periodically. After two more calls, the newest frame may be evicted.
     pub(crate) fn age(&mut self, written_end: LogIndex) {
+        self.is_read_for = self.is_read_for.saturating_sub(1);
         if self.fresh > 0 {
             self.fresh -= 1;
             self.evict(written_end);
         }
+    }
+
+    pub(crate) const fn note_reader(&mut self) {
+        self.is_read_for = TAIL_READER_AGES;
+    }
+
+    /// Evicts the frames before an index unless a reader is expected. They must be in their files.
+    /// A few small ones stay for a reader that has waited long.
+    pub(crate) fn release(&mut self, end: LogIndex) {
+        while self.is_read_for == 0 && self.bytes > TAIL_BYTES_KEPT && self.evict_oldest(end) {}
     }
 
     /// Evicts the oldest frames until the cache has the right size. Keeps frames that are not in

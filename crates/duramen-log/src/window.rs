@@ -74,12 +74,6 @@ impl Window {
         self.bytes.get(range).ok_or(FrameFault::Short)
     }
 
-    /// Returns the bytes at a position as a shared slice.
-    fn slice(&mut self, position: u64, len: usize) -> Result<Bytes, FrameFault> {
-        let range = self.ensure(position, len)?;
-        Ok(self.bytes.slice(range))
-    }
-
     /// Decodes the envelope and header of the frame at a position, without its payload.
     pub(crate) fn head(&mut self, position: u64) -> Result<(Envelope, FrameHeader), FrameFault> {
         decode_head(self.view(position, FRAME_OVERHEAD_BYTES)?)
@@ -91,19 +85,40 @@ impl Window {
         position: u64,
         header: &FrameHeader,
     ) -> Result<Bytes, FrameFault> {
+        let range = self.verify(position, header)?;
+        Ok(self.bytes.slice(range))
+    }
+
+    /// Like [`Self::payload`], for a caller that copies it.
+    pub(crate) fn payload_view(
+        &mut self,
+        position: u64,
+        header: &FrameHeader,
+    ) -> Result<&[u8], FrameFault> {
+        let range = self.verify(position, header)?;
+        Ok(&self.bytes[range])
+    }
+
+    /// Loads and checks a payload. Returns its range in `self.bytes`.
+    fn verify(&mut self, position: u64, header: &FrameHeader) -> Result<Range<usize>, FrameFault> {
         let at = position.saturating_add(FRAME_OVERHEAD_BYTES as u64);
-        let payload = self.slice(at, header.stored().len as usize)?;
+        let range = self.ensure(at, header.stored().len as usize)?;
         let end = at.saturating_add(u64::from(header.stored().len));
         self.read_ahead(at, end);
         let is_known = |(checked, now): &(Arc<Checked>, _)| checked.covers(&(position..end), *now);
         if self.checked.as_ref().is_some_and(is_known) {
-            return Ok(payload);
+            return Ok(range);
         }
-        if crc32fast::hash(&payload) != header.stored().crc {
+        if crc32fast::hash(&self.bytes[range.clone()]) != header.stored().crc {
             return Err(FrameFault::PayloadChecksum);
         }
         self.pass(position..position.saturating_add(header.frame_bytes()));
-        Ok(payload)
+        Ok(range)
+    }
+
+    /// Sets the size of the next reads of small frames.
+    pub(crate) const fn set_chunk(&mut self, chunk: usize) {
+        self.chunk = chunk;
     }
 
     /// Marks a range as verified for the next read, because its payload was verified or is not

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duramen_env::planted::{Planted, is_planted};
-use duramen_log::{Frame, FrameHeader, LogError, SegmentInfo};
-use duramen_record::empty_batch;
+use duramen_log::{Frame, FrameHeader, LogError, Run, Runs, SegmentInfo};
+use duramen_record::{BatchView, empty_batch};
 use duramen_transaction::AbortedRanges;
 use duramen_types::{LogIndex, Offset, Term, Timestamp};
 
@@ -17,9 +17,13 @@ use crate::replicated_log::{Partition, ReplicatedLog};
 /// Stored batches of a partition.
 #[derive(Clone, Debug, Default)]
 pub struct FetchedBatches {
-    /// Record batches back to back, one item per log entry. The first item may start before the
-    /// requested offset.
+    /// Record batches back to back, in items of one or more whole log entries. The first item may
+    /// start before the requested offset.
     pub batches: Vec<Bytes>,
+    /// The number of these entries.
+    pub entries: usize,
+    /// Set if it is known that each batch has records, and that none is private to a queue.
+    pub is_plain: bool,
     /// One past the last record in the batches.
     pub next_offset: Offset,
     /// The aborted transactions among the batches. Only [`Partition::read_stable`] sets them.
@@ -86,21 +90,27 @@ impl<R: ReplicatedLog> Partition<'_, R> {
             progress.applied_end = self.replica.log().end_index();
         }
         if offset >= progress.high_watermark {
-            return Ok(fetched(offset, Vec::new()));
+            return Ok(fetched(offset, Runs::default()));
         }
         let below = progress.applied_end;
         let replica = Arc::clone(self.replica);
         let now = (checksums == Checksums::Client).then(|| replica.env().clock.monotonic());
         let log = replica.log();
-        let frames = if log.is_offset_cached(offset)
-            || now.is_some_and(|now| log.is_offset_warm(offset, now))
-        {
-            log.read_at_offset(offset, below, bytes_max, now)
+        let is_quick =
+            log.is_offset_cached(offset) || now.is_some_and(|now| log.is_offset_warm(offset, now));
+        let reading = move || {
+            let read = fetched(offset, replica.log().read_runs(offset, below, bytes_max, now)?);
+            // Here the batches are still in the processor's cache.
+            Ok(FetchedBatches {
+                is_plain: read.batches.iter().all(|it| !it.is_empty() && are_plain(it)),
+                ..read
+            })
+        };
+        if is_quick {
+            reading()
         } else {
-            let reading = move || replica.log().read_at_offset(offset, below, bytes_max, now);
             self.replica.env().tasks.blocking("fetch-read", reading).await
-        }?;
-        Ok(fetched(offset, frames))
+        }
     }
 
     /// Returns the first committed entry from an index on that was appended with a record that is not
@@ -233,17 +243,37 @@ impl<R: ReplicatedLog> Partition<'_, R> {
     }
 }
 
-pub(crate) fn fetched(offset: Offset, frames: Vec<Frame>) -> FetchedBatches {
-    let next_offset = frames.last().map_or(offset, |frame| FrameHeader::end_offset(&frame.header));
-    let batches = frames.into_iter().map(batches_of).collect();
-    FetchedBatches { batches, next_offset, aborted: AbortedRanges::default() }
+pub(crate) fn fetched(offset: Offset, Runs { runs, end_offset, frames }: Runs) -> FetchedBatches {
+    let batches = runs.into_iter().map(|run| match run {
+        Run::Payloads(batches) => batches,
+        Run::Gap(gap) => batch_of_gap(&gap),
+    });
+    FetchedBatches {
+        batches: batches.collect(),
+        entries: frames,
+        is_plain: false,
+        next_offset: end_offset.unwrap_or(offset),
+        aborted: AbortedRanges::default(),
+    }
 }
 
-/// Returns the batches of a data frame. A gap appears as one batch without records.
-pub(crate) fn batches_of(Frame { header, payload }: Frame) -> Bytes {
-    if !header.is_gap() {
-        return payload;
+fn are_plain(mut batches: &[u8]) -> bool {
+    while let Ok((batch, rest)) = BatchView::parse_front(batches) {
+        if batch.header().record_count == 0 || batch.header().attributes.is_private() {
+            return false;
+        }
+        batches = rest;
     }
+    batches.is_empty()
+}
+
+/// Returns the batches of a data frame.
+pub(crate) fn batches_of(Frame { header, payload }: Frame) -> Bytes {
+    if header.is_gap() { batch_of_gap(&header) } else { payload }
+}
+
+/// A gap appears as one batch without records.
+fn batch_of_gap(header: &FrameHeader) -> Bytes {
     // The log limits the offsets of a gap, and its term has fitted into the removed batches.
     empty_batch(header.base_offset, header.records, header.term).unwrap_or_default()
 }

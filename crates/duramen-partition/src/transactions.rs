@@ -148,6 +148,7 @@ impl<R: ReplicatedLog> Partition<'_, R> {
         let mut read = self.read_stable_with(offset, bytes_max, checksums).await?;
         if self.has_transactions() {
             let aborted = std::mem::take(&mut read.aborted);
+            read.is_plain = false;
             read.batches = read.batches.into_iter().map(|it| hide_aborted(it, &aborted)).collect();
         }
         Ok(read)
@@ -191,8 +192,7 @@ fn search(
 ) -> Result<(), LogError> {
     let read = |offset| {
         let below = replica.progress().applied_end;
-        let frames = replica.log().read_at_offset(offset, below, SEARCH_BYTES, None)?;
-        Ok(fetched(offset, frames))
+        Ok(fetched(offset, replica.log().read_runs(offset, below, SEARCH_BYTES, None)?))
     };
     search_with(read, offsets, end, aborted)
 }

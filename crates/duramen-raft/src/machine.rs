@@ -46,8 +46,10 @@ impl Machine {
     /// the heartbeats of all groups on an async thread.
     async fn execute(&self, index: MetadataIndex, command: &Bytes) -> Bytes {
         let Some(machine) = &self.replica.machine else { return Bytes::new() };
-        if command.len() <= limits::APPLIED_IN_PLACE_BYTES && !lock(machine).is_slow(command) {
-            return lock(machine).apply(index, command);
+        if command.len() <= limits::APPLIED_IN_PLACE_BYTES
+            && let Some(outcome) = lock(machine).apply_if_quick(index, command)
+        {
+            return outcome;
         }
         let (replica, command) = (Arc::clone(&self.replica), command.clone());
         let executing =

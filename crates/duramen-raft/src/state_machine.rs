@@ -14,10 +14,10 @@ pub trait StateMachine: Send + 'static {
     /// a clock or on randomness. An unreadable command has an outcome, too.
     fn apply(&mut self, index: MetadataIndex, command: &[u8]) -> Bytes;
 
-    /// Whether a small command takes long to apply. It is then applied outside the async threads,
+    /// Applies a small command, unless that takes long. It is then applied outside the async threads,
     /// like every large command.
-    fn is_slow(&self, _command: &[u8]) -> bool {
-        false
+    fn apply_if_quick(&mut self, index: MetadataIndex, command: &[u8]) -> Option<Bytes> {
+        Some(self.apply(index, command))
     }
 
     /// Returns the current state. This must be fast, because commands wait for it.

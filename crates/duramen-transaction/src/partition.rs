@@ -156,13 +156,12 @@ impl PartitionTransactions {
         self.unstable.first().map_or(high_watermark, |first| high_watermark.min(*first))
     }
 
-    /// Checks that a transaction is open.
+    /// Checks that a transaction is open or may begin.
     ///
     /// # Errors
-    /// The reason why its `Begin` had no effect.
-    pub fn check_open(&self, transaction: &Transaction) -> Result<(), TransactionError> {
-        self.stored.participant.admit(transaction)?;
-        self.stored.participant.writes(transaction).map(drop).ok_or(TransactionError::Busy)
+    /// The reason why its `Begin` would have no effect.
+    pub fn admit(&self, transaction: &Transaction) -> Result<(), TransactionError> {
+        self.stored.participant.admit(transaction)
     }
 
     /// Returns the open transaction of a producer.

@@ -137,3 +137,26 @@ async fn fetched_bytes_appear_in_the_report_of_the_node() {
     assert_eq!(topic.partitions[0].read_bytes, batch(10, None).len() as u64);
     cluster.passed();
 }
+
+#[tokio::test]
+async fn entry_above_the_limit_of_a_fetch_arrives_in_parts() {
+    let (cluster, mut wire) = node().await;
+    let one = batch(100, None);
+    for _ in 0..2 {
+        let answer = wire.call(produce(one.repeat(5).into(), -1), 9).await.unwrap();
+        assert_eq!(stored(answer).error_code, 0);
+    }
+    // The rest of an entry is kept for the next fetch, which may come from any reader.
+    let steps = [(0, 200), (200, 400), (0, 200), (250, 400), (400, 500), (200, 400), (500, 700)];
+    for (offset, end) in steps {
+        let mut request = fetch([0], offset);
+        request.topics[0].partitions[0].partition_max_bytes = (2 * one.len()).try_into().unwrap();
+        let mut answer = wire.call(request, 12).await.unwrap();
+        let records = answer.responses.remove(0).partitions.remove(0).records.unwrap();
+        let bases =
+            duramen_record::split_batches(records).map(|it| it.unwrap().header().base_offset.get());
+        let wanted = (offset / 100 * 100..end).step_by(100).map(i64::cast_unsigned);
+        assert_eq!(bases.collect::<Vec<_>>(), wanted.collect::<Vec<_>>(), "from {offset}");
+    }
+    cluster.passed();
+}

@@ -285,6 +285,23 @@ async fn transaction_cannot_include_the_topic_of_the_schema_registry() {
     cluster.passed();
 }
 
+/// They open it, store its record, store the verdict, and store the marker. A fifth follows only if
+/// the producer pauses before its next transaction.
+#[tokio::test]
+async fn transaction_waits_for_four_commits() {
+    let (cluster, at) = start(1).await;
+    let mut writer = Writer::new(&at, "one", true).await;
+    let commits = async || cluster.nodes[0].metric("duramen_commit_seconds_count").await.unwrap();
+    let before = commits().await.unwrap();
+    for _ in 0..20 {
+        writer.write("a").await;
+        assert_eq!(writer.end(true).await, 0);
+    }
+    let each = (commits().await.unwrap() - before) / 20.0;
+    assert!((4.0..5.5).contains(&each), "{each} commits");
+    cluster.passed();
+}
+
 #[tokio::test]
 async fn metrics_count_each_transaction_once() {
     let (cluster, at) = start(3).await;

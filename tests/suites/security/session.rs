@@ -64,7 +64,7 @@ async fn call(node: &Node, session: &Session, name: &str) -> Result<(), BrokerEr
                 partition,
                 metadata_index,
                 payload: ProducePayload::Records { records: vec![record()], producer: None },
-                transactional_id: None,
+                transaction: None,
                 timeout: Duration::ZERO,
                 refused_for: Duration::ZERO,
             };

@@ -24,9 +24,11 @@ use tokio::sync::{Notify, watch};
 use super::claims::Claims;
 use super::classic::ClassicGroups;
 use super::transactions::finished_verdict;
+use super::unfinished::Unfinished;
 use crate::compute::ComputeSlots;
 use crate::error::BrokerError;
 use crate::options::GroupOptions;
+use crate::pace::Pace;
 use crate::{limits, metrics};
 
 /// The applied state of a shard.
@@ -106,23 +108,14 @@ fn decode(state: &[u8]) -> Result<State, RestoreError> {
     State::decode(state).map_err(|source| RestoreError { source: source.into() })
 }
 
-impl StateMachine for Machine {
-    fn apply(&mut self, index: MetadataIndex, command: &[u8]) -> Bytes {
-        let command = match Command::decode(command) {
-            Ok(command) => command,
-            Err(error) => {
-                // The command was written by a later version, so this node does not understand it.
-                let reason = format!("could not apply index {index} of a group shard: {error}");
-                self.fail_stop.fail(reason);
-                return Bytes::new();
-            }
-        };
+impl Machine {
+    fn apply_decoded(&mut self, command: &Command) -> Bytes {
         let finished = finished_verdict(&self.copy.state(), &command.change);
         // Only the coordinator counts, so that the counters of all nodes can be added.
         if let Some(verdict) = finished.filter(|_| lock(&self.copy.effects).is_some()) {
             metrics::transaction_finished(verdict);
         }
-        let applied = self.execute(&command);
+        let applied = self.execute(command);
         if !applied.effects.is_empty()
             && let Some(effects) = lock(&self.copy.effects).as_mut()
         {
@@ -135,9 +128,25 @@ impl StateMachine for Machine {
         }
         applied.outcome.encode().into()
     }
+}
 
-    fn is_slow(&self, command: &[u8]) -> bool {
-        Command::decode(command).is_ok_and(|command| self.copy.state().is_slow(&command.change))
+impl StateMachine for Machine {
+    fn apply(&mut self, index: MetadataIndex, command: &[u8]) -> Bytes {
+        match Command::decode(command) {
+            Ok(command) => self.apply_decoded(&command),
+            Err(error) => {
+                // The command was written by a later version, so this node does not understand it.
+                let reason = format!("could not apply index {index} of a group shard: {error}");
+                self.fail_stop.fail(reason);
+                Bytes::new()
+            }
+        }
+    }
+
+    fn apply_if_quick(&mut self, _: MetadataIndex, command: &[u8]) -> Option<Bytes> {
+        let command = Command::decode(command).ok()?;
+        let is_slow = self.copy.state().is_slow(&command.change);
+        (!is_slow).then(|| self.apply_decoded(&command))
     }
 
     fn snapshot(&self) -> StateImage {
@@ -192,6 +201,8 @@ pub(crate) struct Shard {
     /// Wakes up the task that applies the effects of classic groups.
     pub(super) classic_wake: Notify,
     pub(crate) claims: Claims,
+    pub(crate) unfinished: Unfinished,
+    pace: Arc<Pace>,
 }
 
 impl std::fmt::Debug for Shard {
@@ -222,6 +233,7 @@ impl Shard {
         id: PartitionId,
         group: Arc<RaftGroup>,
         copy: Arc<ShardCopy>,
+        pace: Arc<Pace>,
     ) -> Self {
         Self {
             id,
@@ -236,6 +248,8 @@ impl Shard {
             metadata: Arc::clone(&local.writer.copy),
             classic_wake: Notify::new(),
             claims: Claims::default(),
+            unfinished: Unfinished::default(),
+            pace,
         }
     }
 
@@ -287,6 +301,11 @@ impl Shard {
         *lock(&self.lead) = None;
     }
 
+    /// Lets the changes of clients share a round while the node is busy.
+    pub(super) async fn wait_for_round(&self) {
+        self.pace.wait_for_round(&self.group).await;
+    }
+
     /// Proposes a change. The changes of one caller are proposed in order. Fails if the shard has
     /// no room for it, or if it is too large for the replicas.
     pub(super) async fn submit(
@@ -310,9 +329,13 @@ impl Shard {
         action: Action,
     ) -> Result<Outcome, BrokerError> {
         let change = Change::Group { group: group.clone(), action };
+        let committing = async {
+            self.wait_for_round().await;
+            self.submit(term, change).await?.outcome().await
+        };
         tokio::select! {
             biased;
-            outcome = async { self.submit(term, change).await?.outcome().await } => outcome,
+            outcome = committing => outcome,
             () = self.until_majority_lost() => Err(BrokerError::UnknownOutcome),
         }
     }

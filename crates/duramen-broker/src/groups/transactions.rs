@@ -40,8 +40,18 @@ impl Shard {
         change: TransactionChange,
     ) -> Result<Reply, BrokerError> {
         let term = self.term().ok_or(BrokerError::NoLeader)?;
-        let committing =
-            async { self.submit(term, Change::Transaction(change)).await?.outcome().await };
+        let committing = async {
+            self.wait_for_round().await;
+            if let TransactionChange::Coordinate(id, action) = &change
+                && let Some(number) = self.unfinished.due(id)
+                && *action != Action::Finish(number)
+            {
+                let finish = TransactionChange::Coordinate(id.clone(), Action::Finish(number));
+                drop(self.submit(term, Change::Transaction(finish)).await?);
+                self.unfinished.note_proposed(id, number);
+            }
+            self.submit(term, Change::Transaction(change)).await?.outcome().await
+        };
         let committed = tokio::time::timeout(limits::LEADER_WAIT, committing).await;
         match committed.map_err(|_| BrokerError::UnknownOutcome)?? {
             Outcome::Transaction(result) => Ok(result?),

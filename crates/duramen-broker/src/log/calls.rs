@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use duramen_boxed::boxed;
+use duramen_transaction::{Transaction, TransactionError};
 use duramen_types::{Offset, Term, TopicId};
 
 use super::Log;
@@ -47,12 +48,16 @@ impl Log {
         local.metadata().wait_for(request.metadata_index).await?;
         local.authorize_topic(session, Operation::Write, &request.topic, request.topic_id)?;
         let found = local.find_for_clients(&request.topic, request.topic_id, request.partition)?;
-        let transactional_id = request.transactional_id.as_ref();
-        if let Some(id) = transactional_id {
+        // The topic may have been created again.
+        if request.transaction.as_ref().is_some_and(|joined| joined.partition != found.id) {
+            return Err(TransactionError::Busy.into());
+        }
+        let transaction = request.transaction.as_ref().map(|joined| &joined.transaction);
+        if let Some(Transaction { id, .. }) = transaction {
             self.gate.admit(session, Operation::Write, Resource::TransactionalId(id.as_str()))?;
         }
         let queued = self
-            .queue(local, &found, (batches, transactional_id), Source::Client, request.refused_for)
+            .queue(local, &found, (batches, transaction), Source::Client, request.refused_for)
             .await?;
         Ok(queued.with_timeout(started, request.timeout))
     }

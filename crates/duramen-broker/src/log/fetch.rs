@@ -8,6 +8,7 @@ mod timestamp;
 mod visibility;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -220,7 +221,9 @@ impl Reader {
         bytes_max: u64,
     ) -> Result<FetchedBatches, BrokerError> {
         let mut read = self.read_isolated(offset, bytes_max).await?;
-        self.private.apply(&mut read.batches);
+        if !read.is_plain {
+            self.private.apply(&mut read.batches);
+        }
         Ok(read)
     }
 
@@ -244,6 +247,8 @@ impl Reader {
         }
         let read = read.map_err(|error| self.storage(&error))?;
         let bytes = read.batches.iter().map(Bytes::len).sum::<usize>();
+        let is_large = bytes as u64 > wanted.counted_bytes();
+        WriteQueue::of(&self.handle).has_large_entries.store(is_large, Ordering::Relaxed);
         // An entry above the limit is cut, so the next fetch would start within it.
         if let Some(ahead) = &self.ahead
             && bytes >= limits::READ_AHEAD_AFTER_BYTES
@@ -282,7 +287,7 @@ impl Reader {
     ) -> Fetched {
         let (read, charge) = read.unzip();
         let none = || FetchedBatches { next_offset: offset, ..FetchedBatches::default() };
-        let FetchedBatches { batches, next_offset, aborted } = read.unwrap_or_else(none);
+        let FetchedBatches { batches, next_offset, aborted, .. } = read.unwrap_or_else(none);
         let Progress { high_watermark, last_stable_offset, log_start_offset, .. } = now;
         Fetched {
             topic_id: self.topic_id,

@@ -60,6 +60,7 @@ impl Log {
         }
         let is_all = opened.iter().all(Result::is_ok);
         let mut cursors = Cursor::at_start(targets, &opened);
+        start_reads(&cursors, bytes_max);
         // While the fetch waits, it only counts the new bytes, so that their memory is free for
         // other clients.
         let (mut counted, mut skip_bytes) = (0, limits::FETCH_SKIP_BYTES_MAX);
@@ -173,6 +174,19 @@ impl<'a> Cursor<'a> {
     }
 }
 
+/// Lets the partitions that need the disk read it at the same time.
+fn start_reads(cursors: &[Cursor<'_>], bytes_max: u64) {
+    let mut left = bytes_max.min(limits::FETCH_PARALLEL_BYTES);
+    for Cursor { reader, offset, bytes_left, .. } in cursors {
+        if cursors.len() == 1 || *bytes_left > left {
+            return;
+        }
+        if reader.start_read(*offset, *bytes_left) {
+            left -= bytes_left;
+        }
+    }
+}
+
 /// Reads at each cursor and advances it. Also returns the total size in bytes.
 async fn read_parts(
     cursors: &mut [Cursor<'_>],
@@ -235,7 +249,8 @@ impl Reader {
     }
 
     /// Reads records, starting at an offset, without waiting for new ones. Only the first part of a
-    /// response may wait for memory. A later part could deadlock on the memory of the first.
+    /// response may wait for memory. A later part could deadlock on the memory of the first. Leaves
+    /// out the batches without records.
     async fn read_part(
         &self,
         offset: Offset,
@@ -255,11 +270,21 @@ impl Reader {
         };
         // The lease may have expired during the wait for memory.
         self.wait_for_lease().await?;
-        let Some((_, charge)) = &read else { return Ok(self.fetched(offset, now, None)) };
+        let Some((batches, charge)) = &read else { return Ok(self.fetched(offset, now, None)) };
+        let is_plain = batches.is_plain;
+        // The rest would keep the whole entry in memory.
+        let may_keep = charge.bytes() <= limits::ENTRY_BYTES;
         metrics::read(charge.bytes());
         // The read includes records that were committed in the meantime.
         let fetched = self.fetched(offset, self.progress(), read);
-        fetched.cut(bytes_max).map(|(part, _)| part)
+        let (mut part, rest) = fetched.cut(bytes_max)?;
+        if let Some(rest) = rest.filter(|_| may_keep) {
+            self.keep_rest(rest, bytes_max);
+        }
+        if !(is_plain && part.batches.first().is_some_and(|it| empty::starts_at(it, offset))) {
+            part.batches = empty::with_records(&part.batches, offset);
+        }
+        Ok(part)
     }
 
     /// Reads batches if there is memory for them.

@@ -4,7 +4,6 @@
 mod actor;
 mod gathering;
 mod overlay;
-mod pace;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -15,14 +14,15 @@ use duramen_env::{Env, Scale, TaskHandle, Tasks};
 use duramen_log::LogMemory;
 use duramen_node::OpenReplica;
 use duramen_raft::{BatchId, BatchSummary, RaftGroup};
+use duramen_transaction::Transaction;
 use duramen_types::Timestamp;
 use tokio::sync::{mpsc, oneshot};
 
-use self::pace::Pace;
 use super::traffic::TrafficCounters;
 use crate::error::BrokerError;
 use crate::forward::values::Produced;
 use crate::limits;
+use crate::pace::Pace;
 
 /// Validated batches of one produce request.
 #[derive(Debug)]
@@ -39,6 +39,8 @@ pub(crate) struct ProduceItem {
     pub(crate) max_timestamp: Timestamp,
     /// The idempotence triple of all batches, if they come from an idempotent producer.
     pub(crate) producer: Option<BatchId>,
+    /// The transaction of the batches, if the partition has not begun it yet.
+    pub(crate) begins: Option<Box<Transaction>>,
     pub(crate) reply: oneshot::Sender<Result<Produced, BrokerError>>,
 }
 
@@ -119,8 +121,10 @@ pub(crate) struct WriteQueue {
     actor: OnceLock<(mpsc::Sender<ProduceItem>, TaskHandle<()>)>,
     tasks: Tasks,
     bytes: Arc<QueuedBytes>,
-    pace: Arc<Pace>,
+    pub(crate) pace: Arc<Pace>,
     pub(crate) traffic: TrafficCounters,
+    /// Whether the last read has found an entry that is too large to be read ahead.
+    pub(crate) has_large_entries: AtomicBool,
     /// Whether a queue that reads the partition rejects producers.
     pub(crate) is_queue_full: Arc<AtomicBool>,
 }
@@ -139,6 +143,7 @@ impl WriteQueue {
         let memory = group.log_memory();
         Self {
             group,
+            has_large_entries: AtomicBool::new(false),
             is_queue_full: Arc::default(),
             actor: OnceLock::new(),
             tasks: env.tasks.clone(),

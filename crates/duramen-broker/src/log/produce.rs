@@ -11,7 +11,7 @@ use duramen_boxed::boxed;
 use duramen_metadata::TimestampConfig;
 use duramen_raft::{BatchSummary, RaftGroup};
 use duramen_record::{BatchBuilder, Compression, HeaderRef, PlainRecord, ProducerStamp, RecordRef};
-use duramen_transaction::{Transaction, TransactionError, TransactionalId};
+use duramen_transaction::{Producer, Transaction, TransactionError};
 use duramen_types::{MetadataIndex, Offset, PartitionId, Timestamp, TopicId, TopicPartition};
 use tokio::sync::oneshot;
 
@@ -41,6 +41,14 @@ pub enum ProducePayload {
     },
 }
 
+/// A transaction whose coordinator lists a partition. Only
+/// [`Transactions::join_transaction`](crate::Transactions::join_transaction) returns one.
+#[derive(Clone, Debug)]
+pub struct Joined {
+    pub(crate) transaction: Transaction,
+    pub(crate) partition: TopicPartition,
+}
+
 /// A produce request.
 #[derive(Clone, Debug)]
 pub struct ProduceRequest {
@@ -52,9 +60,8 @@ pub struct ProduceRequest {
     pub partition: PartitionId,
     /// The records to append.
     pub payload: ProducePayload,
-    /// The transactional id, if the batches belong to a transaction. The partition must have joined
-    /// it; see [`crate::Transactions::join_transaction`](crate::Transactions::join_transaction).
-    pub transactional_id: Option<TransactionalId>,
+    /// The transaction of the batches, if they belong to one.
+    pub transaction: Option<Joined>,
     /// Timeout of the request; zero means 30 s.
     pub timeout: Duration,
     /// How long the partition has been rejecting this producer's requests as overloaded, or zero.
@@ -139,7 +146,7 @@ impl Log {
         &self,
         local: &ServingNode,
         found: &ResolvedPartition,
-        (batches, transactional_id): (Bytes, Option<&TransactionalId>),
+        (batches, transaction): (Bytes, Option<&Transaction>),
         source: Source,
         refused_for: Duration,
     ) -> Result<Queued, BrokerError> {
@@ -172,11 +179,19 @@ impl Log {
         if let Some(run) = producer {
             local.metadata().check_issued(run.producer).await?;
         }
-        check_batches(&handle.group, transactional_id, &summaries)?;
+        let begins = check_batches(&handle.group, transaction, &summaries)?;
         let (reply, answer) = oneshot::channel();
         let bytes = batches.len();
-        let item =
-            ProduceItem { batches, summaries, bytes, records, max_timestamp, producer, reply };
+        let item = ProduceItem {
+            batches,
+            summaries,
+            bytes,
+            records,
+            max_timestamp,
+            producer,
+            begins,
+            reply,
+        };
         WriteQueue::of(&handle).queue(item, refused_for)?;
         WriteQueue::of(&handle).traffic.add_produced(records, bytes);
         let (timeout, started) = (limits::LEADER_CALL_TIMEOUT, tokio::time::Instant::now());
@@ -234,24 +249,29 @@ pub(crate) fn build(
     builder.finish(producer).map_err(|error| BrokerError::invalid("records", error.to_string()))
 }
 
-/// Checks that the transactional batches of a request belong to the open transaction of this id.
-/// The append checks again that it is open.
+/// Checks that the transactional batches of a request belong to a transaction that is open or may
+/// begin, and returns it in the second case. The append checks again that it is open.
 fn check_batches(
     group: &RaftGroup,
-    id: Option<&TransactionalId>,
+    transaction: Option<&Transaction>,
     batches: &[BatchSummary],
-) -> Result<(), BrokerError> {
+) -> Result<Option<Box<Transaction>>, BrokerError> {
     let Some(batch) = batches.iter().find(|it| it.is_transactional()).and_then(BatchSummary::id)
     else {
-        return Ok(());
+        return Ok(None);
     };
-    let Some(id) = id.filter(|_| batches.iter().all(BatchSummary::is_transactional)) else {
+    let is_all = batches.iter().all(BatchSummary::is_transactional);
+    let Some(transaction) = transaction.filter(|_| is_all) else {
         let rule =
             "must not be transactional, unless all are and the request has a transactional id";
         return Err(BrokerError::invalid("batches", rule));
     };
-    let is_own = |open: &Transaction| open.id == *id && open.producer.epoch == batch.epoch;
-    // The retry learns from the coordinator why the transaction has ended.
-    let is_open = group.with_transactions(|it| it.open_of(batch.producer).is_some_and(is_own));
-    if is_open { Ok(()) } else { Err(TransactionError::Busy.into()) }
+    let is_own = transaction.producer == Producer { id: batch.producer, epoch: batch.epoch };
+    group.with_transactions(|it| match it.admit(transaction) {
+        Ok(()) if is_own && it.open_of(batch.producer).is_some() => Ok(None),
+        Ok(()) if is_own => Ok(Some(Box::new(transaction.clone()))),
+        Err(TransactionError::Full) => Err(TransactionError::Full.into()),
+        // The retry learns from the coordinator why the transaction has ended.
+        _ => Err(TransactionError::Busy.into()),
+    })
 }

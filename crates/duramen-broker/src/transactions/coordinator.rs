@@ -66,7 +66,8 @@ impl Transactions {
         let (local, shard) = self.coordinated(session, Operation::Write, id).await?;
         let spare = self.log.producer_ids.next(local).await?;
         let reply = shard.coordinate(id, Action::Init { timeout_ms, expected, spare }).await?;
-        if !self.try_finish(local, &shard, id).await {
+        let finished = timeout(limits::LEADER_WAIT, self.finish(local, &shard, id)).await;
+        if !matches!(finished, Ok(Ok(()))) {
             return Err(TransactionError::Busy.into());
         }
         producer_in(&reply)
@@ -85,7 +86,9 @@ impl Transactions {
     ) -> Result<(), BrokerError> {
         let (local, shard) = self.coordinated(session, Operation::Write, &id).await?;
         local.authorize_topics(session, Operation::Write, partitions.iter().map(|it| it.topic))?;
-        include(&shard, &Membership { id, producer, may_add: true }, partitions).await.map(drop)
+        self.include(&shard, &Membership { id, producer, may_add: true }, partitions)
+            .await
+            .map(drop)
     }
 
     /// Adds the offsets of a group to the producer's transaction, and opens it if necessary.
@@ -102,7 +105,7 @@ impl Transactions {
         let (local, shard) = self.coordinated(session, Operation::Write, &id).await?;
         self.gate.admit(session, Operation::Read, Resource::Group(group.as_str()))?;
         let participant = groups::shard_of(local, group.as_str())?;
-        include(&shard, &Membership { id, producer, may_add: true }, vec![participant])
+        self.include(&shard, &Membership { id, producer, may_add: true }, vec![participant])
             .await
             .map(drop)
     }
@@ -125,7 +128,8 @@ impl Transactions {
             shard.state().coordinator().session(&id).is_some_and(TransactionSession::is_last_epoch);
         let spare = if is_last { Some(self.log.producer_ids.next(local).await?) } else { None };
         let reply = shard.coordinate(&id, Action::End { producer, verdict, renews, spare }).await?;
-        self.try_finish(local, &shard, &id).await;
+        // The sweep continues if this fails.
+        drop(timeout(limits::LEADER_WAIT, self.conclude(local, &shard, &id)).await);
         producer_in(&reply)
     }
 
@@ -142,27 +146,44 @@ impl Transactions {
         Ok((local, groups::find(local, groups::shard_of(local, id.as_str())?.partition)?))
     }
 
-    /// Finishes a transaction within the time that a client waits. The sweep continues otherwise.
-    async fn try_finish(
-        &self,
-        local: &Arc<ServingNode>,
-        shard: &Shard,
-        id: &TransactionalId,
-    ) -> bool {
-        matches!(timeout(limits::LEADER_WAIT, self.finish(local, shard, id)).await, Ok(Ok(())))
-    }
-
-    /// Sends the verdict of a transactional id to all participants, if there is one to send.
+    /// Sends the verdict of a transactional id to all participants, and records that they have it.
     pub(super) async fn finish(
         &self,
         local: &Arc<ServingNode>,
         shard: &Shard,
         id: &TransactionalId,
     ) -> Result<(), BrokerError> {
+        let Some(number) = self.send_verdict(local, shard, id).await? else { return Ok(()) };
+        shard.coordinate(id, Action::Finish(number)).await.map(drop)
+    }
+
+    /// Like [`Self::finish`], for a client, which need not wait for that record.
+    pub(super) async fn conclude(
+        &self,
+        local: &Arc<ServingNode>,
+        shard: &Arc<Shard>,
+        id: &TransactionalId,
+    ) -> Result<(), BrokerError> {
+        if shard.decided(id).is_none_or(|number| shard.unfinished.contains(id, number)) {
+            return Ok(());
+        }
+        if let Some(number) = self.send_verdict(local, shard, id).await? {
+            shard.finish_soon(id, number);
+        }
+        Ok(())
+    }
+
+    /// Returns the number of the transaction, or `None` if there is no verdict to send.
+    async fn send_verdict(
+        &self,
+        local: &Arc<ServingNode>,
+        shard: &Shard,
+        id: &TransactionalId,
+    ) -> Result<Option<u64>, BrokerError> {
         let ongoing = shard.state().coordinator().session(id).and_then(|it| it.ongoing.clone());
         let Some(Ongoing { transaction, participants, verdict: Some(verdict), .. }) = ongoing
         else {
-            return Ok(());
+            return Ok(None);
         };
         let number = transaction.number;
         let sent = participants.into_iter().map(|participant| {
@@ -179,33 +200,38 @@ impl Transactions {
         results
             .filter(|_| !is_planted(Planted::FinishWithoutMarkers))
             .collect::<Result<(), _>>()?;
-        shard.coordinate(id, Action::Finish(number)).await.map(drop)
+        Ok(Some(number))
+    }
+
+    /// Returns the open transaction after it includes the participants. An outdated answer is harmless:
+    /// the transaction has included them, so they receive its verdict before or after they begin it.
+    pub(super) async fn include(
+        &self,
+        shard: &Arc<Shard>,
+        Membership { id, producer, may_add }: &Membership,
+        participants: Vec<TopicPartition>,
+    ) -> Result<Transaction, BrokerError> {
+        if participants.len() > duramen_transaction::limits::PARTICIPANTS_MAX {
+            return Err(TransactionError::TooLarge.into());
+        }
+        let verified = shard.state().coordinator().verify(id, *producer, &participants).cloned();
+        if !(*may_add && verified == Err(TransactionError::NotOpen)) {
+            return Ok(verified?);
+        }
+        // The previous coordinator may not have finished the last transaction. If this takes long, the
+        // producer is told to try again.
+        let concluding = Box::pin(self.conclude(self.gate.local()?, shard, id));
+        drop(timeout(limits::TRANSACTION_SWEEP_INTERVAL, concluding).await);
+        match shard.coordinate(id, Action::Add { producer: *producer, participants }).await? {
+            Reply::Open(transaction) => Ok(transaction),
+            _ => Err(BrokerError::UnexpectedAnswer),
+        }
     }
 }
 
 const fn producer_in(reply: &Reply) -> Result<Producer, BrokerError> {
     match reply {
         Reply::Producer(producer) => Ok(*producer),
-        _ => Err(BrokerError::UnexpectedAnswer),
-    }
-}
-
-/// Returns the open transaction after it includes the participants. An outdated answer is harmless:
-/// the transaction has included them, so they receive its verdict before or after they begin it.
-pub(super) async fn include(
-    shard: &Shard,
-    Membership { id, producer, may_add }: &Membership,
-    participants: Vec<TopicPartition>,
-) -> Result<Transaction, BrokerError> {
-    if participants.len() > duramen_transaction::limits::PARTICIPANTS_MAX {
-        return Err(TransactionError::TooLarge.into());
-    }
-    let verified = shard.state().coordinator().verify(id, *producer, &participants).cloned();
-    if !(*may_add && verified == Err(TransactionError::NotOpen)) {
-        return Ok(verified?);
-    }
-    match shard.coordinate(id, Action::Add { producer: *producer, participants }).await? {
-        Reply::Open(transaction) => Ok(transaction),
         _ => Err(BrokerError::UnexpectedAnswer),
     }
 }

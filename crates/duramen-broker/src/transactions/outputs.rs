@@ -133,7 +133,7 @@ struct Commit<'a> {
     transactions: &'a Transactions,
     local: &'a Arc<ServingNode>,
     caller: &'a Caller,
-    shard: &'a Shard,
+    shard: &'a Arc<Shard>,
     id: &'a TransactionalId,
 }
 
@@ -193,7 +193,7 @@ impl Commit<'_> {
                 Err(error) => return Err(error),
             }
         }
-        self.transactions.finish(self.local, self.shard, self.id).await
+        self.transactions.conclude(self.local, self.shard, self.id).await
     }
 }
 

@@ -1,4 +1,4 @@
-//! Begins and ends transactions in the partitions that this node leads.
+//! Joins and ends transactions in the partitions that this node leads.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,7 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use duramen_boxed::boxed;
 use duramen_group::TransactionChange;
-use duramen_raft::{Proposal, RaftGroup};
+use duramen_node::OpenReplica;
+use duramen_raft::Proposal;
 use duramen_transaction::{Reply, Step, Transaction, Verdict};
 use duramen_types::{FeatureLevel, TopicPartition};
 
@@ -19,10 +20,12 @@ use crate::forward::values::{Membership, TransactionCall};
 use crate::groups::shard::Shard;
 use crate::limits;
 use crate::log::fetch::PartitionName;
-use crate::log::produce::Source;
+use crate::log::partition::WriteQueue;
+use crate::log::produce::{Joined, Source};
 
 impl Transactions {
-    /// Prepares a partition that this node leads for the batches of a producer's transaction.
+    /// Lets a partition that this node leads take part in a producer's transaction. It begins there
+    /// with its first batches.
     ///
     /// # Errors
     /// [`BrokerError`], also if the coordinator does not confirm the membership.
@@ -32,7 +35,7 @@ impl Transactions {
         session: &Session,
         membership: &Membership,
         name: &PartitionName,
-    ) -> Result<(), BrokerError> {
+    ) -> Result<Joined, BrokerError> {
         let Membership { id, producer, .. } = membership;
         let local =
             self.gate.admit(session, Operation::Write, Resource::TransactionalId(id.as_str()))?;
@@ -42,14 +45,18 @@ impl Transactions {
         found.check_complete()?;
         let group = Arc::clone(&local.led(&found)?.group);
         let is_own = |open: &Transaction| open.id == *id && open.producer == *producer;
-        if group.with_transactions(|it| it.open_of(producer.id).is_some_and(is_own)) {
-            return Ok(());
+        if let Some(open) = group.with_transactions(|it| it.open_of(producer.id).cloned())
+            && is_own(&open)
+        {
+            return Ok(Joined { transaction: open, partition: found.id });
         }
         local.metadata().state().require(FeatureLevel::FIVE)?;
         if !local.host.may_lead_records(&group) {
             return Err(BrokerError::DiskFull);
         }
-        begin(&group, &self.join(local, membership, found.id).await?).await
+        let transaction = self.join(local, membership, found.id).await?;
+        group.with_transactions(|it| it.admit(&transaction))?;
+        Ok(Joined { transaction, partition: found.id })
     }
 
     /// Executes [`TransactionCall::Write`]. The sequence numbers of the batches make it repeatable.
@@ -61,12 +68,7 @@ impl Transactions {
         batches: Bytes,
     ) -> Result<(), BrokerError> {
         let found = local.find_by_id(id)?;
-        let group = Arc::clone(&local.led(&found)?.group);
-        if !local.host.may_lead_records(&group) {
-            return Err(BrokerError::DiskFull);
-        }
-        begin(&group, transaction).await?;
-        let batches = (batches, Some(&transaction.id));
+        let batches = (batches, Some(transaction));
         let queued = self.log.queue(local, &found, batches, Source::Node, Duration::ZERO).await?;
         queued.answer().await.map(drop)
     }
@@ -88,11 +90,6 @@ impl Transactions {
     }
 }
 
-async fn begin(group: &RaftGroup, transaction: &Transaction) -> Result<(), BrokerError> {
-    commit(group, Step::Begin(transaction.clone())).await?;
-    Ok(group.with_transactions(|it| it.check_open(transaction))?)
-}
-
 /// Stores a verdict in a partition or shard that this node leads. A full disk does not prevent this,
 /// because readers wait for it.
 pub(super) async fn end(
@@ -106,16 +103,18 @@ pub(super) async fn end(
         Some(shard) => {
             shard.change_transaction(TransactionChange::End(transaction, verdict)).await.map(drop)
         }
-        None => commit(&handle.group, Step::End(transaction, verdict)).await,
+        None => commit(&handle, Step::End(transaction, verdict)).await,
     }
 }
 
-async fn commit(group: &RaftGroup, step: Step) -> Result<(), BrokerError> {
+async fn commit(replica: &OpenReplica, step: Step) -> Result<(), BrokerError> {
+    let group = &replica.group;
     let term = group.serving_term().ok_or(BrokerError::NoLeader)?;
     if group.is_disk_behind() {
         return Err(BrokerError::Overloaded);
     }
     let committing = async {
+        WriteQueue::of(replica).pace.wait_for_round(group).await;
         group.wait_for_write_lease().await;
         group.propose(Proposal::Transaction(Box::new(step)), term).await?.outcome().await
     };

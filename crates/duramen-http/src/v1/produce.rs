@@ -165,7 +165,7 @@ async fn store(context: &Context, records: Vec<(Option<u32>, PlainRecord)>) -> R
             topic_id: TopicId::NIL,
             partition: PartitionId::new(partition),
             payload: ProducePayload::Records { records, producer: None },
-            transactional_id: None,
+            transaction: None,
             timeout: Duration::ZERO,
             refused_for: Duration::ZERO,
             metadata_index: MetadataIndex::ZERO,

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_broker::{
-    BrokerError, Call, ProducePayload, ProduceRequest as Request, Produced, Queued,
+    BrokerError, Call, Joined, ProducePayload, ProduceRequest as Request, Produced, Queued,
 };
 use duramen_metadata::Node;
 use duramen_net::Side;
@@ -107,8 +107,9 @@ impl<'a> Storing<'a> {
                 let outcome = match (self.refused, joined.next()) {
                     (Some((code, reason)), _) => Err(Failure::Other(code, reason)),
                     (None, Some(Err(error))) => Err(Failure::Broker(error)),
-                    (None, _) => {
-                        queue(context, (&name, topic_id, index), (records, self.id.clone()), times)
+                    (None, joined) => {
+                        let transaction = joined.and_then(Result::ok).flatten();
+                        queue(context, (&name, topic_id, index), (records, transaction), times)
                             .await
                     }
                 };
@@ -159,7 +160,7 @@ pub(crate) fn is_acknowledged(mut message: Reader) -> bool {
 async fn queue(
     context: &Context,
     (topic, topic_id, partition): (&str, TopicId, i32),
-    (records, transactional_id): (Option<Bytes>, Option<TransactionalId>),
+    (records, transaction): (Option<Bytes>, Option<Joined>),
     (timeout, room_until): (Duration, Instant),
 ) -> Result<Queued, Failure> {
     let records = records.filter(|records| !records.is_empty());
@@ -181,7 +182,7 @@ async fn queue(
         topic_id,
         partition,
         payload: ProducePayload::Batches(batches),
-        transactional_id,
+        transaction,
         timeout,
         refused_for,
         metadata_index: MetadataIndex::ZERO,

@@ -6,7 +6,7 @@
 pub(super) mod admin;
 
 use duramen_auth::{Operation, Resource};
-use duramen_broker::{BrokerError, Membership, PartitionName};
+use duramen_broker::{BrokerError, Joined, Membership, PartitionName};
 use duramen_group::classic::ClassicError;
 use duramen_group::{GroupName, InstanceId, MemberId, OffsetCommit, Refusal};
 use duramen_record::BatchHeader;
@@ -84,7 +84,7 @@ pub(super) async fn join(
     version: i16,
     id: &TransactionalId,
     topics: &[TopicProduceData],
-) -> Vec<Result<(), BrokerError>> {
+) -> Vec<Result<Option<Joined>, BrokerError>> {
     let all =
         topics.iter().flat_map(|topic| topic.partition_data.iter().map(move |it| (topic, it)));
     let (all, mut results) = (all.collect::<Vec<_>>(), Vec::new());
@@ -103,16 +103,20 @@ async fn join_partition(
     (id, may_add): (&TransactionalId, bool),
     topic: &TopicProduceData,
     partition: &PartitionProduceData,
-) -> Result<(), BrokerError> {
+) -> Result<Option<Joined>, BrokerError> {
     // Invalid batches are rejected when they are queued.
     let header = partition.records.as_ref().and_then(|it| BatchHeader::parse(it).ok());
     let header = header.filter(|header| header.attributes.is_transactional());
-    let Some(stamp) = header.and_then(|header| header.producer) else { return Ok(()) };
+    let Some(stamp) = header.and_then(|header| header.producer) else {
+        context.session.authorize(Operation::Write, Resource::TransactionalId(id.as_str()))?;
+        return Ok(None);
+    };
     let producer = Producer { id: stamp.id, epoch: stamp.epoch };
     let name =
         PartitionName { topic_id: topic.topic_id, ..partition_name(&topic.name, partition.index) };
     let membership = Membership { id: id.clone(), producer, may_add };
-    context.broker.transactions().join_transaction(&context.session(), &membership, &name).await
+    let transactions = context.broker.transactions();
+    transactions.join_transaction(&context.session(), &membership, &name).await.map(Some)
 }
 
 /// The partitions of a request by topic, or the reason why they are rejected.

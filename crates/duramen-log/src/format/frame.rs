@@ -33,7 +33,7 @@
 use duramen_types::{LogIndex, NodeId, Offset, Term, Timestamp};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Input, Output};
+use super::Output;
 use crate::error::FrameFault;
 use crate::frame::{FrameHeader, FrameKind, PayloadSum};
 use crate::limits::{CANONICAL_HEADER_BYTES, FRAME_OVERHEAD_BYTES};
@@ -43,7 +43,6 @@ use crate::segment_id::SegmentId;
 pub(crate) const FRAME_MAGIC: [u8; 4] = *b"DFRM";
 const VERSION: u8 = 1;
 const VERSION_COMPACTED: u8 = 2;
-const ENVELOPE_BYTES: usize = FRAME_OVERHEAD_BYTES - CANONICAL_HEADER_BYTES;
 /// Frames start at multiples of this many bytes.
 pub(crate) const FRAME_ALIGN: u64 = 8;
 
@@ -98,41 +97,43 @@ pub(crate) fn encode_canonical(header: &FrameHeader) -> [u8; CANONICAL_HEADER_BY
 }
 
 /// Decodes a canonical header. Does not check whether it matches its position in the log.
+#[inline(always)]
 pub(crate) fn decode_canonical(
     bytes: &[u8; CANONICAL_HEADER_BYTES],
 ) -> Result<FrameHeader, FrameFault> {
-    fn read(mut input: Input<'_>) -> Option<Result<FrameHeader, FrameFault>> {
-        let [kind, subkind, zero_1, zero_2] = input.take()?;
-        let records = input.u32()?;
-        let header = FrameHeader {
-            kind: FrameKind::Data,
-            records,
-            term: Term::new(input.u64()?),
-            leader: NodeId::new(input.u64()?),
-            index: LogIndex::new(input.u64()?),
-            base_offset: Offset::new(input.u64()?),
-            append_time: Timestamp::from_millis(input.i64()?),
-            max_timestamp: Timestamp::from_millis(input.i64()?),
-            payload_len: input.u32()?,
-            payload_crc: input.u32()?,
-            chain: input.u64()?,
-            compacted: None,
-        };
-        Some(match (kind, subkind, zero_1, zero_2) {
-            (KIND_DATA, 0, 0, 0) => Ok(header),
-            (KIND_INTERNAL, subkind, 0, 0) => {
-                Ok(FrameHeader { kind: FrameKind::Internal(subkind), ..header })
-            }
-            (KIND_GAP, 0, 0, 0) => {
-                let end = u64::from(header.payload_crc) << 32 | u64::from(header.payload_len);
-                let kind = FrameKind::Gap { end: LogIndex::new(end) };
-                let gap = FrameHeader { kind, payload_len: 0, payload_crc: 0, ..header };
-                check_gap(&gap).map(|()| gap)
-            }
-            _ => Err(FrameFault::Kind(kind)),
-        })
+    let [kind, subkind, zero_1, zero_2] = field(bytes, 0);
+    let header = FrameHeader {
+        kind: FrameKind::Data,
+        records: u32::from_le_bytes(field(bytes, 4)),
+        term: Term::new(u64::from_le_bytes(field(bytes, 8))),
+        leader: NodeId::new(u64::from_le_bytes(field(bytes, 16))),
+        index: LogIndex::new(u64::from_le_bytes(field(bytes, 24))),
+        base_offset: Offset::new(u64::from_le_bytes(field(bytes, 32))),
+        append_time: Timestamp::from_millis(i64::from_le_bytes(field(bytes, 40))),
+        max_timestamp: Timestamp::from_millis(i64::from_le_bytes(field(bytes, 48))),
+        payload_len: u32::from_le_bytes(field(bytes, 56)),
+        payload_crc: u32::from_le_bytes(field(bytes, 60)),
+        chain: u64::from_le_bytes(field(bytes, 64)),
+        compacted: None,
+    };
+    match (kind, subkind, zero_1, zero_2) {
+        (KIND_DATA, 0, 0, 0) => Ok(header),
+        (KIND_INTERNAL, subkind, 0, 0) => {
+            Ok(FrameHeader { kind: FrameKind::Internal(subkind), ..header })
+        }
+        (KIND_GAP, 0, 0, 0) => {
+            let kind = FrameKind::Gap { end: LogIndex::new(u64::from_le_bytes(field(bytes, 56))) };
+            let gap = FrameHeader { kind, payload_len: 0, payload_crc: 0, ..header };
+            check_gap(&gap).map(|()| gap)
+        }
+        _ => Err(FrameFault::Kind(kind)),
     }
-    read(Input(bytes)).unwrap_or(Err(FrameFault::Short))
+}
+
+/// Returns the bytes at a fixed position. A replay decodes a header for each small batch.
+#[inline(always)]
+fn field<const N: usize, const ALL: usize>(bytes: &[u8; ALL], at: usize) -> [u8; N] {
+    std::array::from_fn(|index| bytes[at + index])
 }
 
 /// Checks that a gap stands for at least one entry, and has no payload.
@@ -166,55 +167,40 @@ pub(crate) fn encode_head(envelope: &Envelope, header: &FrameHeader) -> [u8; FRA
     };
     out.put(envelope.durable_end.get().to_le_bytes());
     let compacted_crc = header.compacted.map_or(0, |compacted| compacted.crc).to_le_bytes();
-    let crc = head_crc(out.filled(), &compacted_crc, &canonical);
-    out.put(crc.to_le_bytes()).put(compacted_crc).put(canonical);
-    out.finish()
+    out.put([0; 4]).put(compacted_crc).put(canonical);
+    let mut head = out.finish();
+    let crc = head_crc(&head[..40], &head[44..]);
+    head[40..44].copy_from_slice(&crc.to_le_bytes());
+    head
 }
 
 /// Decodes envelope and canonical header and verifies their checksum.
 pub(crate) fn decode_head(bytes: &[u8]) -> Result<(Envelope, FrameHeader), FrameFault> {
     let head = bytes.first_chunk::<FRAME_OVERHEAD_BYTES>().ok_or(FrameFault::Short)?;
-    let (envelope_bytes, canonical) =
-        head.split_first_chunk::<ENVELOPE_BYTES>().ok_or(FrameFault::Short)?;
-    let canonical: &[u8; CANONICAL_HEADER_BYTES] =
-        canonical.first_chunk().ok_or(FrameFault::Short)?;
     if !head.starts_with(&FRAME_MAGIC) {
         return Err(FrameFault::Magic);
     }
-    let (hashed, rest) = envelope_bytes.split_first_chunk::<40>().ok_or(FrameFault::Short)?;
-    let (crc, after) = rest.split_first_chunk::<4>().ok_or(FrameFault::Short)?;
-    if head_crc(hashed, after, canonical) != u32::from_le_bytes(*crc) {
+    if head_crc(&head[..40], &head[44..]) != u32::from_le_bytes(field(head, 40)) {
         return Err(FrameFault::HeaderChecksum);
     }
-    let (envelope, compacted) =
-        decode_envelope(Input(hashed), Input(after)).unwrap_or(Err(FrameFault::Short))?;
-    Ok((envelope, FrameHeader { compacted, ..decode_canonical(canonical)? }))
-}
-
-/// Decodes the parts of an envelope before and after its checksum.
-fn decode_envelope(
-    mut input: Input<'_>,
-    mut after: Input<'_>,
-) -> Option<Result<(Envelope, Option<PayloadSum>), FrameFault>> {
-    input.take::<4>()?;
-    let version = input.u8()?;
-    if version != VERSION && version != VERSION_COMPACTED {
-        return Some(Err(FrameFault::Version(version)));
-    }
-    input.take::<3>()?;
-    let segment = SegmentId(input.take()?);
-    let (generation, compacted) = match version {
-        VERSION => (input.u64()?, None),
-        _ => (input.u32()?.into(), Some(PayloadSum { len: input.u32()?, crc: after.u32()? })),
+    let (generation, compacted) = match head[4] {
+        VERSION => (u64::from_le_bytes(field(head, 24)), None),
+        VERSION_COMPACTED => {
+            let len = u32::from_le_bytes(field(head, 28));
+            let crc = u32::from_le_bytes(field(head, 44));
+            (u32::from_le_bytes(field(head, 24)).into(), Some(PayloadSum { len, crc }))
+        }
+        version => return Err(FrameFault::Version(version)),
     };
-    let durable_end = LogIndex::new(input.u64()?);
-    Some(Ok((Envelope { segment, generation, durable_end }, compacted)))
+    let durable_end = LogIndex::new(u64::from_le_bytes(field(head, 32)));
+    let envelope = Envelope { segment: SegmentId(field(head, 8)), generation, durable_end };
+    let header = decode_canonical(head.last_chunk().ok_or(FrameFault::Short)?)?;
+    Ok((envelope, FrameHeader { compacted, ..header }))
 }
 
-fn head_crc(before: &[u8], after: &[u8], canonical: &[u8]) -> u32 {
+fn head_crc(before: &[u8], after: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(before);
     hasher.update(after);
-    hasher.update(canonical);
     hasher.finalize()
 }

@@ -131,19 +131,21 @@ pub(crate) fn decode_hint(bytes: &[u8]) -> Option<Hint> {
 }
 
 /// Encodes the sector at a place in a batch. The body has at most [`BODY_BYTES`].
-pub(crate) fn encode_sector(batch: &BatchHead, place: u16, body: &[u8]) -> Sector {
+pub(crate) fn put_sector(sector: &mut Sector, batch: &BatchHead, place: u16, body: &[u8]) {
     let number = batch.first + u64::from(place);
     // No ring is that long.
     let distance = u32::try_from(number - batch.start).unwrap_or(u32::MAX);
-    let mut out = Output::<ATOMIC_BYTES>::new();
+    let mut out = Output::<{ BODY.start }>::new();
     out.put(number.to_le_bytes())
         .put(distance.to_le_bytes())
         .put(place.to_le_bytes())
         .put(batch.sectors.to_le_bytes())
         .put([u8::from(batch.is_void)]);
-    let mut sector = out.finish();
-    sector[BODY][..body.len()].copy_from_slice(body);
-    sealed(sector)
+    sector[..BODY.start].copy_from_slice(&out.finish());
+    let (used, rest) = sector[BODY].split_at_mut(body.len());
+    used.copy_from_slice(body);
+    rest.fill(0);
+    seal(sector);
 }
 
 pub(crate) fn decode_sector(sector: &Sector) -> Found<'_> {
@@ -228,9 +230,13 @@ fn open(magic: [u8; 8], bytes: &[u8]) -> Result<(JournalOwner, Input<'_>), SlotF
 
 /// Sets the CRC at the end of a sector.
 pub(crate) fn sealed(mut sector: Sector) -> Sector {
+    seal(&mut sector);
+    sector
+}
+
+fn seal(sector: &mut Sector) {
     let (hashed, crc) = sector.split_at_mut(BODY.end);
     crc.copy_from_slice(&crc32fast::hash(hashed).to_le_bytes());
-    sector
 }
 
 fn unsealed(sector: &Sector) -> Option<Input<'_>> {

@@ -42,7 +42,9 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
         journal::put_record(&mut body, &record);
         let batch = BatchHead { start: 0, first, sectors: 8, is_void: false };
         for place in 0..8 {
-            bytes.extend(journal::encode_sector(&batch, place, &std::mem::take(&mut body)));
+            let mut sector = [0; ATOMIC_BYTES];
+            journal::put_sector(&mut sector, &batch, place, &std::mem::take(&mut body));
+            bytes.extend(sector);
         }
     }
     vec![bytes]

@@ -9,7 +9,7 @@ use duramen_env::{DIRECT_BYTES, Disk, DiskFile, OpenMode};
 
 use crate::error::{LogError, is_full};
 use crate::format::journal::{
-    BLOCK_SECTORS, BODY_BYTES, BatchHead, Head, SECTOR_BYTES, encode_sector,
+    BLOCK_SECTORS, BODY_BYTES, BatchHead, Head, SECTOR_BYTES, put_sector,
 };
 use crate::limits::{ATOMIC_BYTES, JOURNAL_BATCH_BYTES, JOURNAL_EXTENT_BYTES};
 use crate::segment_writer::aligned;
@@ -127,7 +127,7 @@ impl Ring {
         let buffer = aligned(&mut self.buffer, in_memory(bytes));
         let mut bodies = records.chunks(BODY_BYTES);
         for (place, sector) in (0..).zip(buffer.as_chunks_mut::<ATOMIC_BYTES>().0) {
-            *sector = encode_sector(batch, place, bodies.next().unwrap_or_default());
+            put_sector(sector, batch, place, bodies.next().unwrap_or_default());
         }
         (self.end, self.torn) = (batch.first, Some(batch.sectors));
         let (first, wrapped) = buffer.split_at(in_memory(before_end));

@@ -18,7 +18,7 @@ use crate::sparse::Target;
 use crate::window::Window;
 
 /// The result of a range read.
-trait Collect {
+pub(super) trait Collect {
     /// Whether no more frames are needed.
     fn is_full(&self) -> bool;
     /// Adds a frame from memory.
@@ -38,49 +38,71 @@ trait Collect {
     }
 }
 
-/// Complete frames up to a total size.
-struct Frames {
-    frames: Vec<Frame>,
+/// Counts frames with their headers, up to a total size.
+pub(super) struct Room {
     bytes: u64,
     bytes_max: u64,
-    /// Whether frames without offsets are left out.
-    only_data: bool,
-    /// The time of the read, if recently verified payloads need no further check.
-    now: Option<Duration>,
-    done: bool,
+    is_exceeded: bool,
 }
 
-impl Frames {
-    fn new(bytes_max: u64) -> Self {
-        Self { frames: Vec::new(), bytes: 0, bytes_max, only_data: false, now: None, done: false }
+impl Room {
+    pub(super) const fn new(bytes_max: u64) -> Self {
+        Self { bytes: 0, bytes_max, is_exceeded: false }
     }
 
-    fn is_wanted(&self, header: &FrameHeader) -> bool {
-        !self.only_data || header.is_data()
-    }
-
-    /// Whether a frame is wanted and fits. The first one always fits.
-    fn admit(&mut self, header: &FrameHeader) -> bool {
-        if !self.is_wanted(header) {
-            return false;
-        }
+    /// Counts a frame if it fits. The first one always fits.
+    pub(super) fn admit(&mut self, header: &FrameHeader) -> bool {
         let bytes = FRAME_OVERHEAD_BYTES as u64 + u64::from(header.stored().len);
-        if !self.frames.is_empty() && self.bytes.saturating_add(bytes) > self.bytes_max {
-            self.done = true;
+        if self.bytes > 0 && bytes > self.left() {
+            self.is_exceeded = true;
             return false;
         }
         self.bytes += bytes;
         true
     }
+
+    pub(super) const fn left(&self) -> u64 {
+        self.bytes_max.saturating_sub(self.bytes)
+    }
+
+    pub(super) const fn is_full(&self) -> bool {
+        self.is_exceeded || (self.bytes > 0 && self.left() == 0)
+    }
+
+    /// The size of a `pread` for the remaining frames.
+    pub(super) fn chunk(&self) -> usize {
+        let wanted = usize::try_from(self.left()).unwrap_or(usize::MAX);
+        wanted.saturating_add(HEADER_CHUNK_BYTES).min(READ_CHUNK_BYTES_MAX)
+    }
+}
+
+/// Complete frames up to a total size.
+struct Frames {
+    frames: Vec<Frame>,
+    room: Room,
+    /// Whether frames without offsets are left out.
+    only_data: bool,
+    /// The time of the read, if recently verified payloads need no further check.
+    now: Option<Duration>,
+}
+
+impl Frames {
+    const fn new(bytes_max: u64) -> Self {
+        Self { frames: Vec::new(), room: Room::new(bytes_max), only_data: false, now: None }
+    }
+
+    fn is_wanted(&self, header: &FrameHeader) -> bool {
+        !self.only_data || header.is_data()
+    }
 }
 
 impl Collect for Frames {
     fn is_full(&self) -> bool {
-        self.done || (self.bytes >= self.bytes_max && !self.frames.is_empty())
+        self.room.is_full()
     }
 
     fn take(&mut self, frame: &Frame) {
-        if self.admit(&frame.header) {
+        if self.is_wanted(&frame.header) && self.room.admit(&frame.header) {
             self.frames.push(frame.clone());
         }
     }
@@ -93,7 +115,7 @@ impl Collect for Frames {
     ) -> Result<(), FrameFault> {
         if !self.is_wanted(header) {
             window.pass(position..position.saturating_add(header.frame_bytes()));
-        } else if self.admit(header) {
+        } else if self.room.admit(header) {
             let payload = window.payload(position, header)?;
             self.frames.push(Frame { header: *header, payload });
         }
@@ -105,9 +127,7 @@ impl Collect for Frames {
     }
 
     fn chunk(&self) -> usize {
-        let wanted = self.bytes_max.saturating_sub(self.bytes);
-        let wanted = usize::try_from(wanted).unwrap_or(usize::MAX);
-        wanted.saturating_add(HEADER_CHUNK_BYTES).min(READ_CHUNK_BYTES_MAX)
+        self.room.chunk()
     }
 }
 
@@ -193,16 +213,24 @@ impl Log {
         bytes_max: u64,
         now: impl Into<Option<Duration>>,
     ) -> Result<Vec<Frame>, LogError> {
-        let Some(header) = self.frame_for_offset(offset)? else { return Ok(Vec::new()) };
-        if header.index >= below {
-            return Ok(Vec::new());
-        }
+        let Some(first) = self.begin_read(offset, below)? else { return Ok(Vec::new()) };
         let mut frames = Frames { only_data: true, now: now.into(), ..Frames::new(bytes_max) };
-        self.collect(header.index, below, &mut frames)?;
+        self.collect(first, below, &mut frames)?;
         if let Some(first) = frames.frames.first_mut() {
             first.header = self.after_start(first.header);
         }
         Ok(frames.frames)
+    }
+
+    /// Returns the index at which a reader of records starts, if that is before `below`.
+    pub(super) fn begin_read(
+        &self,
+        offset: Offset,
+        below: LogIndex,
+    ) -> Result<Option<LogIndex>, LogError> {
+        self.state().cache.note_reader();
+        let first = self.frame_for_offset(offset)?.map(|header| header.index);
+        Ok(first.filter(|first| *first < below))
     }
 
     /// Reads the header of one frame, or of the gap that contains its index.
@@ -257,7 +285,7 @@ impl Log {
     }
 
     /// Cuts off the part of a gap that lies before the log start.
-    fn after_start(&self, header: FrameHeader) -> FrameHeader {
+    pub(super) fn after_start(&self, header: FrameHeader) -> FrameHeader {
         let rest = || header.rest_of_gap(&self.state().start.boundary());
         header.is_gap().then(rest).flatten().unwrap_or(header)
     }
@@ -327,7 +355,7 @@ impl Log {
     }
 
     /// Reads frames from all segments of the range.
-    fn collect(
+    pub(super) fn collect(
         &self,
         start: LogIndex,
         end: LogIndex,

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use duramen_types::Offset;
 
 use super::{World, all, append, at, data_of};
-use crate::limits::{INDEX_ENTRIES_KEPT, MAPPINGS_MAX, PAGE_TABLE_BYTES};
+use crate::limits::{INDEX_ENTRIES_KEPT, MAPPINGS_MAX, PAGE_TABLE_BYTES, TAIL_READER_AGES};
 use crate::sparse::SparseEntry;
 use crate::{Log, LogMemory, LogMemoryLimits, LogOptions};
 
@@ -121,4 +122,30 @@ fn thinned_index_finds_every_frame() {
     assert_eq!(frames.len(), 1_501);
     log.close().unwrap();
     assert_eq!(all(&world.open().0), frames);
+}
+
+#[test]
+fn tail_stays_only_for_the_disk_a_follower_or_a_reader() {
+    let log = World { options: LogOptions::default(), ..World::new(1) }.create();
+    let add = |range: std::ops::Range<u64>| {
+        log.append(&Vec::from_iter(range.map(|index| data_of(index, 1, 100_000)))).unwrap();
+    };
+    let cached = || (0..8).filter(|index| log.is_cached(at(*index))).collect::<Vec<_>>();
+    add(0..4);
+    log.release_tail(at(4));
+    assert_eq!(cached(), [0, 1, 2, 3]);
+    log.sync().unwrap();
+    log.release_tail(at(3));
+    assert_eq!(cached(), [3]);
+
+    log.read_runs(Offset::ZERO, at(4), 0, None).unwrap();
+    add(4..6);
+    log.sync().unwrap();
+    for _ in 0..TAIL_READER_AGES {
+        log.release_tail(at(6));
+        assert_eq!(cached(), [3, 4, 5]);
+        log.age_tail();
+    }
+    log.release_tail(at(6));
+    assert_eq!((cached(), log.memory().cached.used()), (Vec::new(), 0));
 }

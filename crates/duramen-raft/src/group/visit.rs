@@ -4,12 +4,13 @@ use std::sync::atomic::Ordering;
 
 use duramen_env::panics::lock;
 use duramen_types::{LogIndex, ReplicaId};
+use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::time::Instant;
 
 use super::{Candidacy, RaftGroup};
 use crate::limits;
 use crate::liveness::{Beats, Mark};
-use crate::types::GroupId;
+use crate::types::{GroupId, end_of};
 
 /// What the visits of one tick share.
 pub(crate) struct Round<'a> {
@@ -146,6 +147,14 @@ impl RaftGroup {
         Visited { is_leader: status.is_leader, was_marked: mark.is_some(), next, candidacy }
     }
 
+    /// The end of the entries that are applied, and that all followers of a leader have.
+    fn unneeded_end(&self) -> LogIndex {
+        let applied_end = self.replica.progress.borrow().applied_end;
+        let metrics = self.data().borrow_watched();
+        let members = metrics.replication.iter().flat_map(|members| members.values());
+        members.map(|matched| matched.map_or(LogIndex::ZERO, end_of)).fold(applied_end, Ord::min)
+    }
+
     /// Gives a log in use its share of the node's memory, and takes it from an idle one. Returns
     /// whether the log is idle.
     fn fit_memory(&self, visits: &mut Visits, round: &Round<'_>) -> bool {
@@ -156,6 +165,7 @@ impl RaftGroup {
         {
             log.age_tail();
             log.share_tail(round.tail_share);
+            log.release_tail(self.unneeded_end());
             return false;
         }
         if std::mem::take(&mut visits.is_to_shed) {

@@ -6,12 +6,13 @@
 
 use std::time::Duration;
 
+use duramen_log::FrameKind;
 use futures::{Stream, StreamExt as _};
 use openraft::raft::AppendEntriesRequest;
 use tokio::time::Instant;
 
-use crate::limits;
-use crate::types::{LogId, TypeConfig};
+use crate::types::{Entry, LogId, TypeConfig};
+use crate::{entry, limits};
 
 type Request = AppendEntriesRequest<TypeConfig>;
 
@@ -21,7 +22,7 @@ struct State<S, F> {
     is_first: bool,
     /// A request without entries, and until when to hold it back.
     held: Option<(Request, Instant)>,
-    /// The last entry that may be something else than records, until the follower knows its commit.
+    /// The last entry that may not be routine, until the follower knows its commit.
     urgent: Option<LogId>,
 }
 
@@ -58,11 +59,21 @@ where
     fn sent(&mut self, request: Request) -> Request {
         let is_first = std::mem::take(&mut self.is_first);
         let before = request.prev_log_id.filter(|_| is_first);
-        let other = request.entries.iter().rfind(|entry| entry.record_bytes() == 0);
+        let other = request.entries.iter().rfind(|entry| !is_routine(entry));
         let urgent = other.map(|entry| entry.log_id).or(before).or(self.urgent);
         self.urgent = urgent.filter(|urgent| Some(*urgent) > request.leader_commit);
         request
     }
+}
+
+/// Whether clients cause such entries all the time, and a follower does nothing when they commit.
+fn is_routine(entry: &Entry) -> bool {
+    let kind = entry.frame.as_ref().map(|frame| frame.header.kind);
+    entry.record_bytes() > 0
+        || matches!(
+            kind,
+            Some(FrameKind::Internal(entry::COMMAND | entry::LEDGER | entry::TRANSACTION))
+        )
 }
 
 /// Returns how long the commit of records may be held back.
@@ -96,7 +107,7 @@ mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
-    use crate::types::{Entry, LogPayload, Vote};
+    use crate::types::{LogPayload, Vote};
 
     fn id(index: u64) -> LogId {
         LogId::new_term_index(3, index)

@@ -42,33 +42,33 @@ fn late_steps_neither_open_an_ended_transaction_nor_end_the_next_one() {
         (PartitionTransactions::default(), transaction(1, 1), transaction(1, 2));
     log.apply(&Step::End(first.clone(), Abort));
     log.apply(&Step::Begin(first.clone()));
-    assert_eq!(log.check_open(&first), Err(NotOpen));
+    assert_eq!(log.admit(&first), Err(NotOpen));
     write(&mut log, 1, 2, 0);
     let late = Step::End(first, Commit);
     assert!(!log.needs_marker(&late) && log.needs_marker(&Step::End(next.clone(), Commit)));
     log.apply(&late);
-    assert_eq!((log.check_open(&next), log.advance(at(1))), (Ok(()), at(0)));
+    assert_eq!((log.admit(&next), log.advance(at(1))), (Ok(()), at(0)));
     log.apply(&Step::Begin(transaction(1, 3)));
-    assert_eq!(log.check_open(&transaction(1, 3)), Err(Busy));
+    assert_eq!(log.admit(&transaction(1, 3)), Err(Busy));
 }
 
 #[test]
 fn tables_of_a_partition_are_limited() {
     let (mut log, most) = (PartitionTransactions::default(), limits::OPEN_MAX as u64);
     (0..=most).for_each(|number| write(&mut log, number, number, number + 5));
-    assert_eq!(log.check_open(&transaction(most - 1, most - 1)), Ok(()));
-    assert_eq!(log.check_open(&transaction(most, most)), Err(Full));
+    assert_eq!(log.admit(&transaction(most - 1, most - 1)), Ok(()));
+    assert_eq!(log.admit(&transaction(most, most)), Err(Full));
 
     assert_eq!((limits::ABORTED_MAX, limits::ENDED_MAX), (limits::OPEN_MAX, limits::OPEN_MAX));
     (0..most)
         .for_each(|number| log.add_marker(ProducerId::new(number), Abort, at(2 * most + number)));
     assert!(log.unindexed().is_empty());
-    assert_eq!(log.check_open(&transaction(0, 0)), Err(NotOpen));
+    assert_eq!(log.admit(&transaction(0, 0)), Err(NotOpen));
     write(&mut log, most, most, 3 * most);
     log.add_marker(ProducerId::new(most), Abort, at(3 * most + 1));
     assert_eq!(log.unindexed(), at(5)..at(2 * most + 1));
     assert_eq!(log.aborted(&(at(0)..at(4 * most))).iter().count(), limits::ABORTED_MAX);
-    assert_eq!(log.check_open(&transaction(0, 0)), Err(Busy), "the oldest producer is forgotten");
+    assert_eq!(log.admit(&transaction(0, 0)), Ok(()), "the oldest producer is forgotten");
 }
 
 #[test]

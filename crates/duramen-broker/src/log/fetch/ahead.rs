@@ -3,16 +3,20 @@
 //! Kafka's clients send one fetch at a time, so they would wait for every read and its checksums.
 //! Committed records do not change, and the fetch that takes them does all other checks itself.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use duramen_env::Tasks;
 use duramen_env::panics::lock;
 use duramen_raft::FetchedBatches;
 use duramen_types::{Offset, TopicPartition};
+use futures::FutureExt as _;
 use tokio::sync::oneshot;
 
-use super::Isolation;
+use super::{Isolation, Reader};
+use crate::forward::values::Fetched;
 use crate::limits;
+use crate::log::partition::WriteQueue;
 
 /// What a fetch reads of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,6 +25,13 @@ pub(super) struct Wanted {
     pub(super) isolation: Isolation,
     pub(super) offset: Offset,
     pub(super) bytes_max: u64,
+}
+
+impl Wanted {
+    /// The most that is kept of the read. It returns at least one entry.
+    pub(super) fn counted_bytes(&self) -> u64 {
+        self.bytes_max.max(limits::ENTRY_BYTES as u64)
+    }
 }
 
 /// The reads of a node that no fetch has taken yet.
@@ -36,14 +47,16 @@ impl ReadsAhead {
         read: impl Future<Output = Option<FetchedBatches>> + Send + 'static,
     ) {
         let mut reads = lock(&self.0);
-        if reads.len() >= limits::READS_AHEAD_MAX {
+        let bytes = reads.iter().map(|(other, _)| other.counted_bytes()).sum::<u64>();
+        let is_started = reads.iter().any(|(other, _)| *other == wanted);
+        if is_started || bytes + wanted.counted_bytes() > limits::READ_AHEAD_BYTES_MAX {
             return;
         }
         let ((done, result), this) = (oneshot::channel(), Arc::clone(self));
         reads.push((wanted, result));
         let reading = async move {
             let fits = |it: &FetchedBatches| {
-                it.batches.iter().all(|it| it.len() as u64 <= wanted.bytes_max)
+                it.batches.iter().all(|it| it.len() as u64 <= wanted.counted_bytes())
             };
             drop(done.send(read.await.filter(fits)));
             tokio::time::sleep(limits::READ_AHEAD_KEPT).await;
@@ -59,6 +72,35 @@ impl ReadsAhead {
     }
 }
 
+impl Reader {
+    /// Starts a read from the disk that the fetch will need soon. Returns whether there is one.
+    pub(in crate::log) fn start_read(&self, offset: Offset, bytes_max: u64) -> bool {
+        let Some(ahead) = &self.ahead else { return false };
+        let now = self.progress();
+        if !(now.local_start_offset..self.end(&now)).contains(&offset)
+            || self.group().is_offset_cached(offset)
+            || WriteQueue::of(&self.handle).has_large_entries.load(Ordering::Relaxed)
+            || self.nearer_kafka_node().is_some()
+        {
+            return false;
+        }
+        let wanted = Wanted { partition: self.id, isolation: self.isolation, offset, bytes_max };
+        ahead.start(&self.local.env.tasks, wanted, self.read_log(wanted).map(Result::ok));
+        true
+    }
+
+    /// Keeps the rest of an entry that was too large for a fetch, so that the next one need not read
+    /// and verify it again.
+    pub(in crate::log) fn keep_rest(&self, rest: Fetched, bytes_max: u64) {
+        let Some(ahead) = &self.ahead else { return };
+        let Fetched { start_offset: offset, next_offset, batches, stability, .. } = rest;
+        let wanted = Wanted { partition: self.id, isolation: self.isolation, offset, bytes_max };
+        let aborted = stability.aborted;
+        let read = FetchedBatches { batches, next_offset, aborted, entries: 1, is_plain: false };
+        ahead.start(&self.local.env.tasks, wanted, std::future::ready(Some(read)));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use duramen_types::{PartitionId, TopicId};
@@ -67,7 +109,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn reads_ahead_are_limited_in_number_and_age() {
-        let (reads, most) = (Arc::<ReadsAhead>::default(), limits::READS_AHEAD_MAX as u64);
+        let (reads, most) = (
+            Arc::<ReadsAhead>::default(),
+            limits::READ_AHEAD_BYTES_MAX / limits::ENTRY_BYTES as u64,
+        );
         let partition = TopicPartition { topic: TopicId::NIL, partition: PartitionId::new(0) };
         let at = |offset| Wanted {
             partition,

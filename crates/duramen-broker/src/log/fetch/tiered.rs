@@ -82,6 +82,7 @@ impl Reader {
             }
             for entry in entries {
                 read.next_offset = entry.span.end;
+                read.entries += 1;
                 read.batches.push(match self.isolation {
                     Isolation::Filtered => entry.filtered(&aborted),
                     Isolation::Committed | Isolation::Uncommitted => entry.batches,

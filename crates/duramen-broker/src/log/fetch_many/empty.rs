@@ -27,8 +27,7 @@ impl Reader {
     ) -> Result<Fetched, BrokerError> {
         let (mut from, may_skip) = (offset, *skip_bytes > 0);
         loop {
-            let mut part = self.read_part(from, bytes_max, account, may_wait).await?;
-            part.batches = with_records(&part.batches, from);
+            let part = self.read_part(from, bytes_max, account, may_wait).await?;
             if !part.batches.is_empty() || part.next_offset <= from || !may_skip {
                 return Ok(Fetched { start_offset: offset, ..part });
             }
@@ -44,9 +43,8 @@ impl Reader {
     async fn skip_empty(&self, from: &mut Offset, bytes: &mut u64) -> Result<bool, BrokerError> {
         while *bytes > 0 && !self.is_loading(*from) {
             let read = self.read_visible(*from, limits::FETCH_SKIP_STEP_BYTES).await?;
-            let sizes =
-                read.batches.iter().map(|entry| (entry.len() + FRAME_OVERHEAD_BYTES) as u64);
-            *bytes = bytes.saturating_sub(sizes.sum());
+            let payloads: usize = read.batches.iter().map(Bytes::len).sum();
+            *bytes = bytes.saturating_sub((payloads + read.entries * FRAME_OVERHEAD_BYTES) as u64);
             if let Some(first) = with_records(&read.batches, *from).first() {
                 *from = BatchView::parse_front(first)?.0.header().base_offset.max(*from);
                 return Ok(true);
@@ -79,8 +77,13 @@ impl Reader {
     }
 }
 
+/// Whether the first batch has records at or after an offset.
+pub(super) fn starts_at(batches: &[u8], from: Offset) -> bool {
+    BatchView::parse_front(batches).is_ok_and(|(first, _)| first.header().next_offset() > from)
+}
+
 /// Returns the slices of entries that hold batches with records at or after an offset. Copies nothing.
-fn with_records(entries: &[Bytes], from: Offset) -> Vec<Bytes> {
+pub(super) fn with_records(entries: &[Bytes], from: Offset) -> Vec<Bytes> {
     let mut parts = Vec::with_capacity(entries.len());
     for entry in entries {
         let (mut begin, mut rest) = (0, &entry[..]);

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use duramen_raft::{
     Applied, Batches, Check, Progress, Proposal, ProposeError, Proposed, RaftGroup,
 };
+use duramen_transaction::{Step, Transaction};
 use duramen_types::{Offset, Term, Timestamp};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -21,11 +22,11 @@ use tokio::time::Instant;
 
 use super::gathering::{self, Gathering};
 use super::overlay::{Overlay, Verdict};
-use super::pace::{Pace, holding};
 use super::{ProduceItem, QueuedBytes};
 use crate::error::BrokerError;
 use crate::forward::values::Produced;
 use crate::limits;
+use crate::pace::{Pace, holding};
 
 /// A completed entry: its outcome, and the requests that wait for it.
 struct CompletedEntry {
@@ -82,8 +83,8 @@ impl Actor {
             let is_disk_behind = self.group.is_disk_behind();
             let is_node_busy = self.pace.is_busy();
             if !is_disk_behind && self.gathered.is_due(self.in_flight.len(), is_node_busy) {
-                if is_node_busy && self.gathered.is_small() {
-                    self.pace.wait_for_turn().await;
+                if self.gathered.is_small() {
+                    self.pace.wait_for_round(&self.group).await;
                     // Adds the requests that have arrived meanwhile.
                     if let Ok(item) = self.items.try_recv() {
                         self.gather(item);
@@ -241,7 +242,8 @@ impl Actor {
         let proposal = Proposal::Batches(Batches { payload, summaries, records, max_timestamp });
         let (term, number) = (self.term, self.next_number);
         self.next_number += 1;
-        match self.group.propose(proposal, term).await {
+        let begun = items.iter_mut().filter_map(|item| item.begins.take()).map(|it| *it).collect();
+        match self.propose_after(begun, proposal).await {
             Ok(proposed) => {
                 let permit = self.pace.count_entry();
                 self.in_flight.push(Box::pin(await_commit(number, term, items, proposed, permit)));
@@ -250,6 +252,20 @@ impl Actor {
                 self.complete(CompletedEntry { number, term, items, outcome: Err(error) })
             }
         }
+    }
+
+    /// Proposes batches in the same round as the start of their transactions. The log rejects them
+    /// if a transaction has not begun.
+    async fn propose_after(
+        &mut self,
+        begun: Vec<Transaction>,
+        batches: Proposal,
+    ) -> Result<Proposed, ProposeError> {
+        for transaction in begun {
+            let begin = Proposal::Transaction(Box::new(Step::Begin(transaction)));
+            drop(self.group.propose(begin, self.term).await?);
+        }
+        self.group.propose(batches, self.term).await
     }
 
     /// Answers all requests of an entry.

@@ -117,6 +117,7 @@ mod tests {
             records: number,
             max_timestamp: Timestamp::MIN,
             producer: None,
+            begins: None,
             reply,
         }
     }
