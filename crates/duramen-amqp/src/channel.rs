@@ -4,6 +4,7 @@
 
 mod consumer;
 mod feed;
+mod get;
 mod publish;
 mod transaction;
 
@@ -18,6 +19,7 @@ use amq_protocol::protocol::{AMQPClass, confirm};
 use amq_protocol::types::ShortString;
 use duramen_topology::{Change, Destination};
 use tokio::sync::mpsc;
+use tokio::time::timeout;
 
 use self::consumer::Consumer;
 use self::transaction::Transaction;
@@ -50,6 +52,8 @@ pub(crate) struct Channel {
     last_queue: String,
     /// The command that has ended the last batch.
     next: Option<Command>,
+    /// Whether the last command that waited for a reply was `basic.get`.
+    is_polling: bool,
 }
 
 impl Channel {
@@ -77,6 +81,7 @@ impl Channel {
             reply_queue: None,
             last_queue: String::new(),
             next: None,
+            is_polling: false,
         };
         this.control(Control::OpenOk(channel::OpenOk {}));
         let served = this.serve(&mut commands, &mut endings).await;
@@ -142,6 +147,7 @@ impl Channel {
             self.client.session().requests().wait().await;
             self.client.session().requests().count(1);
             if !is_batched(id) {
+                self.is_polling = id == format::GET;
                 Box::pin(self.execute(&first.method)).await.map_err(|failure| (failure, id))?;
                 continue;
             }
@@ -154,6 +160,11 @@ impl Channel {
                     break;
                 }
                 batch.push(command);
+            }
+            if self.is_polling && id == format::ACK && batch.len() == 1 && self.next.is_none() {
+                self.next = timeout(limits::NEXT_GET_WAIT, commands.recv()).await.ok().flatten();
+                self.is_polling =
+                    self.next.as_ref().is_some_and(|it| method_id(&it.method) == format::GET);
             }
             Box::pin(self.execute_batch(batch)).await?;
         }
@@ -200,8 +211,9 @@ impl Channel {
         let id = answers.last().map_or(format::ACK, |(_, id, _)| *id);
         let answers =
             answers.into_iter().map(|(earlier, _, it)| checked(it, earlier, stored)).collect();
+        let Err((_, failure)) = published else { return self.settle_and_get(answers, id).await };
         self.deliveries.settle(answers).await.map_err(|failure| (failure, id))?;
-        published.map(drop).map_err(|(_, failure)| (failure, format::PUBLISH))
+        Err((failure, format::PUBLISH))
     }
 
     async fn execute(&mut self, payload: &[u8]) -> Result<(), Failure> {
@@ -255,7 +267,8 @@ impl Channel {
                 (!nowait).then_some(Basic::CancelOk(basic::CancelOk { consumer_tag }))
             }
             Basic::Get(get) => {
-                let found = self.get(self.queue_name(get.queue).as_str(), get.no_ack).await?;
+                let name = self.queue_name(get.queue);
+                let found = self.get(name.as_str(), get.no_ack, std::future::ready(Ok(()))).await?;
                 (!found).then_some(Basic::GetEmpty(basic::GetEmpty {}))
             }
             Basic::Recover(basic::Recover { requeue: true }) => {

@@ -98,6 +98,7 @@ pub(crate) const CHANNEL_OPEN: MethodId = (20, 10);
 pub(crate) const CHANNEL_CLOSE: MethodId = (20, 40);
 pub(crate) const CHANNEL_CLOSE_OK: MethodId = (20, 41);
 pub(crate) const PUBLISH: MethodId = (60, 40);
+pub(crate) const GET: MethodId = (60, 70);
 pub(crate) const ACK: MethodId = (60, 80);
 pub(crate) const REJECT: MethodId = (60, 90);
 pub(crate) const NACK: MethodId = (60, 120);

@@ -134,3 +134,6 @@ pub(crate) const COUNT_WAIT: Duration = Duration::from_secs(5);
 
 /// How often a node looks for clients that have lost their exclusive queue or their virtual host.
 pub(crate) const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long the acknowledgement of a client that polls waits for its next `basic.get`.
+pub(crate) const NEXT_GET_WAIT: Duration = Duration::from_millis(1);

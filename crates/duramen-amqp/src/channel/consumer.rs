@@ -18,12 +18,11 @@ use tokio::time::Instant;
 
 use super::Channel;
 use super::feed::Feed;
-use crate::deliveries::{ConsumerId, Deliveries, Ended, Lease, ready_messages};
+use crate::deliveries::{ConsumerId, Deliveries, Ended, Lease};
 use crate::error::{Code, Failure};
 use crate::format::{Content, short};
 use crate::labels::{DELIVERY_LIMIT, Declared};
 use crate::message::Message;
-use crate::node::client::Client;
 use crate::node::{Node, with_retries};
 use crate::queues::DIRECT_REPLY_TO;
 use crate::{arguments, limits};
@@ -154,57 +153,6 @@ impl Channel {
             self.send(Basic::Cancel(basic::Cancel { consumer_tag, nowait: true }));
         }
         Ok(())
-    }
-
-    /// Sends the next message of a queue. Returns `false` if there is none.
-    pub(crate) async fn get(&self, name: &str, no_ack: bool) -> Result<bool, Failure> {
-        let (node, session) = (&self.client.node, &self.client.session());
-        let queue = self.client.open_queue(Operation::Read, name).await?;
-        if self.deliveries.state.borrow().room() == 0 {
-            let reason = format!("the channel holds {} messages", limits::UNACKNOWLEDGED_MAX);
-            return Err(Code::PreconditionFailed.because(reason));
-        }
-        with_retries(|| node.broker.queues().note_use(&queue.0)).await?;
-        self.client.session().reads().wait().await;
-        let request = ready_messages(session, self.client.owner.connection, 1, None);
-        let found = self.deliver_one(&queue, &request, no_ack).await;
-        if queue.has_one_worker() {
-            node.broker.queues().leave(session, queue.name(), &request.take.worker).await;
-        }
-        found
-    }
-
-    async fn deliver_one(
-        &self,
-        queue: &Declared,
-        request: &ReceiveRequest,
-        no_ack: bool,
-    ) -> Result<bool, Failure> {
-        let (Client { node, account, .. }, session) = (&*self.client, &self.client.session());
-        while let Some(taken) = with_retries(|| node.take(session, queue, request, account)).await?
-        {
-            if taken.messages.is_empty() {
-                continue;
-            }
-            // The count is only a hint.
-            let message_count = node.count_messages(session, queue).await.map_or(0, |it| it.ready);
-            let method = |message: &Message, delivery_tag, redelivered| {
-                let (exchange, routing_key) =
-                    (short(&message.exchange), short(&message.routing_key));
-                Basic::GetOk(basic::GetOk {
-                    delivery_tag,
-                    redelivered,
-                    exchange,
-                    routing_key,
-                    message_count,
-                })
-            };
-            let keeper = if no_ack { Keeper::None } else { Keeper::Channel };
-            if self.deliveries.deliver(taken, keeper, method).await? {
-                return Ok(true);
-            }
-        }
-        Ok(false)
     }
 }
 
