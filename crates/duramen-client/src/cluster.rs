@@ -1,6 +1,7 @@
 //! Calls to the cluster: chooses the node and retries.
 
 pub(crate) mod coordinator;
+mod fetch_stream;
 mod growth;
 mod login;
 mod node;
@@ -30,6 +31,7 @@ use crate::options::{ClientOptions, PartitionOffsets, Start};
 use crate::retry::Attempts;
 
 pub(crate) use coordinator::of_group;
+pub(crate) use fetch_stream::FetchStream;
 pub(crate) use node::{Named, Node};
 pub(crate) use pinned::PinnedTopic;
 pub(crate) use produce_stream::{Answer, ProduceStream};

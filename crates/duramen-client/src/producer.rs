@@ -3,6 +3,7 @@
 
 mod accumulator;
 mod delivery;
+mod departures;
 mod growing;
 mod in_flight;
 mod options;
@@ -99,6 +100,7 @@ pub(crate) struct Shared {
     dead: OnceLock<ClientError>,
     /// The number of running flushes. While it is nonzero, batches do not linger.
     flushes: AtomicU64,
+    departures: departures::Departures,
 }
 
 /// The state shared by the callers and the worker of one partition.
@@ -147,6 +149,7 @@ impl Producer {
             closed: AtomicBool::new(false),
             dead: OnceLock::new(),
             flushes: AtomicU64::new(0),
+            departures: departures::Departures::default(),
         };
         let (shared, runtime) = (Arc::new(shared), Handle::current());
         let follow = || {

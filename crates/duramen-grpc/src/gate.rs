@@ -13,7 +13,7 @@ use duramen_net::Remote;
 use futures::future::BoxFuture;
 use http::header::AUTHORIZATION;
 use http::request::Parts;
-use http::{Extensions, HeaderValue, Request, Response};
+use http::{Extensions, HeaderMap, HeaderValue, Request, Response};
 use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::service::{AxumBody, AxumRouter, Routes};
@@ -22,7 +22,11 @@ use crate::anywhere::Anywhere;
 use crate::error::status;
 use crate::limits;
 
-const CLIENT_ID: &str = "duramen-client-id";
+/// Returns the name under which a client counts against quotas.
+pub(crate) fn client_id(headers: &HeaderMap) -> &str {
+    let id = headers.get("duramen-client-id");
+    id.and_then(|id| str::from_utf8(id.as_bytes()).ok()).unwrap_or_default()
+}
 
 /// Puts the layer in front of the routes.
 pub(crate) fn protect(calls: Arc<Anywhere>, broker: &Arc<Broker>) -> Routes {
@@ -58,6 +62,7 @@ impl Kind {
             "/grpc.health.v1.Health/Check" | "/grpc.health.v1.Health/Watch" => Self::Open,
             "/duramen.v1.LogService/Fetch"
             | "/duramen.v1.LogService/FetchStream"
+            | "/duramen.v1.LogService/SharedFetch"
             | "/duramen.v1.ConsumerService/Consume"
             | "/duramen.v1.QueueService/Receive"
             | "/duramen.v1.SessionService/AcceptSession"
@@ -89,10 +94,8 @@ impl Gate {
         let header = header.as_ref().map(HeaderValue::as_bytes);
         let user = self.broker.gate().login_with_header(remote, header).await?;
         user.require_identity()?;
-        let client_id =
-            head.headers.get(CLIENT_ID).and_then(|id| str::from_utf8(id.as_bytes()).ok());
         // This listener counts bytes on the wire, and paces its streams.
-        let session = user.for_call(client_id.unwrap_or_default()).self_metered();
+        let session = user.for_call(client_id(&head.headers)).self_metered();
         let meter = session.requests();
         if kind == Kind::Urgent {
             meter.admit_urgent(1)?;

@@ -27,6 +27,7 @@ mod security;
 mod serve;
 mod service;
 mod session;
+mod shared_fetch;
 mod translate;
 
 pub use serve::{GrpcOptions, serve, serve_with};

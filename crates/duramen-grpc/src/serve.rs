@@ -138,7 +138,13 @@ fn log_api(env: &Env, broker: &Arc<Broker>, faults: Option<&Arc<dyn CallFaults>>
             Some(faults) => Box::new(WithFaults { inner, faults }),
         }
     };
-    LogApi { broker: Arc::clone(broker), handler: handler(false), routing: handler(true) }
+    let shared_fetches = Arc::new(tokio::sync::Semaphore::new(limits::SHARED_FETCHES_MAX));
+    LogApi {
+        broker: Arc::clone(broker),
+        handler: handler(false),
+        routing: handler(true),
+        shared_fetches,
+    }
 }
 
 /// Updates the health service when the node's state changes.

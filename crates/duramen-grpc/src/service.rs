@@ -6,21 +6,23 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use duramen_broker::{Broker, BrokerError, FetchLimits, PartitionName, SelfMetered};
-use duramen_net::Account;
 use duramen_net::grpc::{Charged, Direct, Messages, respond};
+use duramen_net::{Account, Side};
 use duramen_proto::v1;
 use duramen_proto::v1::log_service_server::LogService;
 use duramen_types::{MetadataIndex, PartitionId, ProducerId};
 use futures::Stream;
 use prost::Message;
+use tokio::sync::Semaphore;
 use tonic::body::Body;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::anywhere::is_routed;
 use crate::error::status;
-use crate::gate::{session_of, split};
+use crate::gate::{client_id, session_of, split};
 use crate::publish::publish;
 use crate::queue::read;
+use crate::shared_fetch::{self, Caller};
 use crate::{limits, translate};
 
 /// The requests or responses of a streaming call. An error ends the stream.
@@ -73,11 +75,13 @@ pub(crate) struct LogApi {
     pub(crate) handler: Box<dyn LogHandler>,
     /// Serves the streams of clients that do not look for leaders.
     pub(crate) routing: Box<dyn LogHandler>,
+    /// A permit for each fetch in a shared stream.
+    pub(crate) shared_fetches: Arc<Semaphore>,
 }
 
 impl LogApi {
-    fn stream_handler(&self, request: &http::Request<Body>) -> &dyn LogHandler {
-        if is_routed(&self.broker, request.headers()) { &*self.routing } else { &*self.handler }
+    pub(crate) fn stream_handler(&self, is_routed: bool) -> &dyn LogHandler {
+        if is_routed { &*self.routing } else { &*self.handler }
     }
 
     /// Serves the calls with records. The generated code would copy the records, and could not
@@ -91,14 +95,24 @@ impl LogApi {
         let account = Account::of(&request);
         match request.uri().path() {
             "/duramen.v1.LogService/ProduceStream" => Ok(Box::pin(async move {
-                let handler = api.stream_handler(&request);
+                let handler = api.stream_handler(is_routed(&api.broker, request.headers()));
                 let requests = messages(request, &account, limits::BATCH_REQUEST_BYTES_MAX);
                 respond(Ok(handler.produce_stream(&session, Box::pin(requests))))
             })),
             "/duramen.v1.LogService/FetchStream" => Ok(Box::pin(async move {
-                let handler = api.stream_handler(&request);
+                let handler = api.stream_handler(is_routed(&api.broker, request.headers()));
                 let requests = messages(request, &account, limits::FETCH_REQUEST_BYTES_MAX);
                 respond(handler.fetch_stream(&session, Box::pin(requests), account).await)
+            })),
+            "/duramen.v1.LogService/SharedFetch" => Ok(Box::pin(async move {
+                let is_routed = is_routed(&api.broker, request.headers());
+                let client_id = client_id(request.headers()).to_owned();
+                // Many fetches may start while responses fill the connection's account.
+                let own = Account::open(api.broker.client_memory());
+                let requests = messages(request, &own, limits::FETCH_REQUEST_BYTES_MAX);
+                let side = Side::of_call();
+                let caller = Caller { api, is_routed, session, client_id, account, side };
+                respond(Ok(shared_fetch::serve(caller, Box::pin(requests))))
             })),
             "/duramen.v1.LogService/Produce" => Ok(Box::pin(async move {
                 let answer = async {
@@ -186,6 +200,7 @@ pub(crate) fn fetch_limits(request: &v1::FetchRequest) -> FetchLimits {
 impl LogService for LogApi {
     type ProduceStreamStream = MessageStream<v1::ProduceResponse>;
     type FetchStreamStream = MessageStream<v1::FetchResponse>;
+    type SharedFetchStream = MessageStream<v1::SharedFetchResponse>;
 
     async fn publish(
         &self,
@@ -219,6 +234,13 @@ impl LogService for LogApi {
         &self,
         _request: Request<Streaming<v1::FetchStreamRequest>>,
     ) -> Result<Response<Self::FetchStreamStream>, Status> {
+        Err(served_directly())
+    }
+
+    async fn shared_fetch(
+        &self,
+        _request: Request<Streaming<v1::SharedFetchRequest>>,
+    ) -> Result<Response<Self::SharedFetchStream>, Status> {
         Err(served_directly())
     }
 

@@ -12,6 +12,8 @@ mod limits;
 mod logins;
 #[path = "grpc/quotas.rs"]
 mod quotas;
+#[path = "grpc/shared_fetches.rs"]
+mod shared_fetches;
 #[path = "grpc/table.rs"]
 mod table;
 

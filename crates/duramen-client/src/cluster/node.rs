@@ -1,6 +1,7 @@
 //! The connections to one node and their generated clients.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::task::{Context, Poll};
 
 use duramen_env::Env;
@@ -19,10 +20,11 @@ use futures::future::BoxFuture;
 use http::header::AUTHORIZATION;
 use http::{HeaderName, HeaderValue, Request};
 use tokio::time::Instant;
-use tonic::Status;
 use tonic::body::Body;
+use tonic::{Code, Status};
 use tower_service::Service;
 
+use super::fetch_stream::{FetchStream, SharedStream};
 use super::pool::Pool;
 use crate::failure::Failure;
 use crate::limits::SLOW_CALL_LOG_INTERVAL;
@@ -43,6 +45,8 @@ pub(crate) struct Node {
     calls: Named,
     produces: Named,
     fetches: Pool<Named>,
+    shared_fetches: Mutex<Weak<SharedStream>>,
+    lacks_shared_fetches: AtomicBool,
     groups: Named,
     messages: Named,
     /// When a slow call was last logged.
@@ -69,7 +73,17 @@ impl Node {
         };
         let (calls, produces, groups, messages) = (named(), named(), named(), named());
         let (fetches, warned_at) = (Pool::new(named), Mutex::default());
-        Self { address: Arc::clone(address), calls, produces, fetches, groups, messages, warned_at }
+        Self {
+            address: Arc::clone(address),
+            calls,
+            produces,
+            fetches,
+            shared_fetches: Mutex::default(),
+            lacks_shared_fetches: AtomicBool::new(false),
+            groups,
+            messages,
+            warned_at,
+        }
     }
 
     pub(crate) fn address(&self) -> &Arc<str> {
@@ -144,9 +158,39 @@ impl Node {
         call(&mut self.produces.clone(), "/duramen.v1.LogService/ProduceStream", requests).await
     }
 
-    /// Returns a connection for one fetch stream. The caller keeps it until the stream ends.
-    pub(crate) fn fetch_connection(&self) -> Arc<Named> {
-        self.fetches.reserve()
+    /// Starts the fetch of a partition in the stream that all fetches share.
+    pub(crate) async fn fetch(
+        &self,
+        env: &Env,
+        first: v1::FetchStreamRequest,
+    ) -> Result<FetchStream, Status> {
+        if !self.lacks_shared_fetches.load(Ordering::Relaxed) {
+            match self.shared_stream(env).fetch(first.clone()).await {
+                Err(status) if status.code() == Code::Unimplemented => {
+                    self.lacks_shared_fetches.store(true, Ordering::Relaxed);
+                }
+                opened => return opened,
+            }
+        }
+        self.fetch_alone(first).await
+    }
+
+    /// Starts the fetch of a partition in a stream of its own.
+    pub(crate) async fn fetch_alone(
+        &self,
+        first: v1::FetchStreamRequest,
+    ) -> Result<FetchStream, Status> {
+        FetchStream::own(self.fetches.reserve(), first).await
+    }
+
+    fn shared_stream(&self, env: &Env) -> Arc<SharedStream> {
+        let mut shared = self.shared_fetches.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(open) = shared.upgrade().filter(|it| !it.has_ended()) {
+            return open;
+        }
+        let new = SharedStream::open(env, self.fetches.reserve());
+        *shared = Arc::downgrade(&new);
+        new
     }
 
     pub(crate) fn queue(&self) -> QueueServiceClient<Named> {
@@ -189,19 +233,6 @@ pub(crate) struct Named {
     credentials: Option<Arc<Credentials>>,
     address: Arc<str>,
     monitor: Arc<Monitor>,
-}
-
-impl Named {
-    /// Opens a fetch stream.
-    pub(crate) async fn fetch_stream<S>(
-        &self,
-        requests: S,
-    ) -> Result<Messages<v1::FetchResponse>, Status>
-    where
-        S: Stream<Item = v1::FetchStreamRequest> + Send + Unpin + 'static,
-    {
-        call(&mut self.clone(), "/duramen.v1.LogService/FetchStream", requests).await
-    }
 }
 
 impl Service<Request<Body>> for Named {

@@ -9,18 +9,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use duramen_env::panics::lock;
-use duramen_net::grpc::Messages;
 use duramen_proto::v1::{self, ErrorCode, fetch_response};
 use duramen_record::{BatchError, split_batches};
 use duramen_types::Offset;
 use futures::future::OptionFuture;
-use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
-use tokio_stream::wrappers::ReceiverStream;
 
 use super::options::OutOfRange;
 use super::slot::{Session, Slot, Wanted};
-use crate::cluster::{Cluster, Node, PinnedTopic, Route};
+use crate::cluster::{Cluster, FetchStream, Node, PinnedTopic, Route};
 use crate::failure::Failure;
 use crate::retry::Backoff;
 use crate::{ClientError, Start, limits};
@@ -78,7 +75,6 @@ enum Source {
 
 /// The credit of one stream.
 struct Grants {
-    sender: mpsc::Sender<v1::FetchStreamRequest>,
     /// The partition's total limit that this stream has applied.
     whole: u64,
     /// Bytes that were consumed or discarded, but not granted again yet.
@@ -86,7 +82,7 @@ struct Grants {
 }
 
 impl Grants {
-    fn send(&mut self, whole: u64) {
+    fn send(&mut self, whole: u64, stream: &FetchStream) {
         if whole >= self.whole {
             self.due += whole - self.whole;
             self.whole = whole;
@@ -95,13 +91,10 @@ impl Grants {
             self.due -= less;
             self.whole -= less;
         }
-        // Wait until the amount is worth a message.
-        if self.due > 0 && self.due >= self.whole / 4 {
-            let grant = v1::FetchStreamRequest { start: None, credit_bytes: self.due };
-            // If the queue is full, other grants are pending. This one is included in the next.
-            if self.sender.try_send(grant).is_ok() {
-                self.due = 0;
-            }
+        // Wait until the amount is worth a message. If other grants are pending, this one is
+        // included in the next.
+        if self.due > 0 && self.due >= self.whole / 4 && stream.grant(self.due) {
+            self.due = 0;
         }
     }
 }
@@ -122,6 +115,8 @@ struct Progress {
     redirects: u32,
     unknown_topic: u32,
     damaged: u32,
+    /// Whether the node has had no room for the last fetch in its shared streams.
+    was_overloaded: bool,
     backoff: Backoff,
 }
 
@@ -172,6 +167,7 @@ impl Fetcher {
             redirects: 0,
             unknown_topic: 0,
             damaged: 0,
+            was_overloaded: false,
             backoff: Backoff::default(),
         };
         loop {
@@ -234,22 +230,24 @@ impl Fetcher {
         tracing::debug!(
             topic = %self.topic.name, %partition, %address, next = %progress.next, "fetching"
         );
-        let (sender, receiver) = mpsc::channel(limits::CREDIT_QUEUE);
         let start =
             v1::FetchStreamRequest { start: Some(self.request(progress)), credit_bytes: credit };
-        if sender.try_send(start).is_err() {
-            return Stop::Other;
-        }
-        let connection = node.fetch_connection();
-        let opening = connection.fetch_stream(ReceiverStream::new(receiver));
+        let is_alone = std::mem::take(&mut progress.was_overloaded);
+        let opening = async {
+            if is_alone {
+                node.fetch_alone(start).await
+            } else {
+                node.fetch(&self.cluster.env, start).await
+            }
+        };
         let timeout = self.cluster.options.request_timeout / limits::ATTEMPTS_PER_CALL;
         let opened = tokio::select! {
-            opened = tokio::time::timeout(timeout, opening) => opened,
+            opened = tokio::time::timeout(timeout, Box::pin(opening)) => opened,
             () = self.replaced(progress.session) => return Stop::Other,
         };
         match opened {
             Ok(Ok(answers)) => {
-                let grants = Grants { sender, whole, due: 0 };
+                let grants = Grants { whole, due: 0 };
                 let has_rack = !lock(&self.cluster.rack).is_empty();
                 self.read(
                     progress,
@@ -287,7 +285,7 @@ impl Fetcher {
         &self,
         progress: &mut Progress,
         node: &Node,
-        mut answers: Messages<v1::FetchResponse>,
+        mut answers: FetchStream,
         mut grants: Grants,
         recheck: Option<Instant>,
     ) -> Stop {
@@ -296,7 +294,7 @@ impl Fetcher {
                 Wanted::Other => return Stop::Other,
                 Wanted::More(bytes) => grants.due += bytes,
             }
-            grants.send(self.credit.get());
+            grants.send(self.credit.get(), &answers);
             let answer = tokio::select! {
                 answer = answers.message() => answer,
                 () = self.slot.changed() => continue,
@@ -404,6 +402,7 @@ impl Fetcher {
         if failure.code() == Some(ErrorCode::UnknownTopic) {
             progress.unknown_topic += 1;
         }
+        progress.was_overloaded = failure.code() == Some(ErrorCode::Overloaded);
         progress.damaged = if failure.is_damage() { progress.damaged + 1 } else { 0 };
         if !failure.is_transient()
             || progress.unknown_topic > limits::UNKNOWN_TOPIC_RETRIES

@@ -243,6 +243,7 @@ async fn fail(answers: &mpsc::Sender<Result<v1::FetchResponse, Status>>, error: 
 impl LogService for FakeNode {
     type ProduceStreamStream = ReceiverStream<Result<v1::ProduceResponse, Status>>;
     type FetchStreamStream = ReceiverStream<Result<v1::FetchResponse, Status>>;
+    type SharedFetchStream = ReceiverStream<Result<v1::SharedFetchResponse, Status>>;
 
     async fn produce(&self, _request: Request<v1::ProduceRequest>) -> Reply<v1::ProduceResponse> {
         Err(Status::unimplemented("the client uses streams"))
@@ -291,6 +292,13 @@ impl LogService for FakeNode {
         let serving = self.clone().serve_fetch(request.into_inner(), answers, fault);
         self.env.tasks.connection("fake-fetch", serving);
         Ok(Response::new(ReceiverStream::new(receiver)))
+    }
+
+    async fn shared_fetch(
+        &self,
+        _request: Request<Streaming<v1::SharedFetchRequest>>,
+    ) -> Reply<Self::SharedFetchStream> {
+        Err(Status::unimplemented("like a node of an earlier release"))
     }
 
     async fn list_offsets(

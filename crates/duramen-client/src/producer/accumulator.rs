@@ -143,6 +143,11 @@ impl Accumulator {
         self.batches + u64::from(!fits)
     }
 
+    /// When the first record was added to the open batch.
+    pub(super) fn open_since(&self) -> Option<Instant> {
+        self.open.as_ref().map(|open| open.since)
+    }
+
     /// Takes the oldest batch that is full, or has waited for `linger` and has `bytes_min`.
     pub(super) fn take_due(
         &mut self,
@@ -153,7 +158,7 @@ impl Accumulator {
         if let Some(full) = self.full.pop_front() {
             return NextBatch::Batch(Box::new(full));
         }
-        let Some(since) = self.open.as_ref().map(|open| open.since) else {
+        let Some(since) = self.open_since() else {
             return NextBatch::Nothing;
         };
         let at = end_of(since, linger);

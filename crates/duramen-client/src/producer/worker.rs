@@ -173,7 +173,10 @@ impl Worker {
         // small batch waits for the partition's previous request, whose response wakes the worker.
         let waits = !self.window.is_empty() && self.stream.as_ref().is_some_and(|it| it.is_busy());
         let bytes_min = if waits { limits::SMALL_BATCH_BYTES } else { 0 };
-        cell.lock().take_due(Instant::now(), self.shared.options.linger, bytes_min)
+        let mut batches = cell.lock();
+        let longest = self.shared.options.linger;
+        let linger = batches.open_since().map(|it| self.shared.departures.linger(it, longest));
+        batches.take_due(Instant::now(), linger.unwrap_or(longest), bytes_min)
     }
 
     fn seal(&mut self, open: super::accumulator::Open) -> Option<Sealed> {

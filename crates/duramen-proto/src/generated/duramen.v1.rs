@@ -2277,6 +2277,23 @@ pub struct FetchStreamRequest {
     #[prost(uint64, tag = "2")]
     pub credit_bytes: u64,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SharedFetchRequest {
+    /// Identifies a fetch within the stream. Use a new number for each start.
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// Starts the fetch, or adds credit. If it is not set, the fetch ends.
+    #[prost(message, optional, tag = "2")]
+    pub request: ::core::option::Option<FetchStreamRequest>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SharedFetchResponse {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// If it is not set, the fetch has ended.
+    #[prost(message, optional, tag = "2")]
+    pub response: ::core::option::Option<FetchResponse>,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListOffsetsRequest {
     #[prost(string, tag = "1")]
@@ -2577,6 +2594,34 @@ pub mod log_service_client {
             let mut req = request.into_streaming_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.LogService", "FetchStream"));
+            self.inner.streaming(req, path, codec).await
+        }
+        /// Carries many calls of FetchStream in one stream, which costs less if there are many partitions.
+        /// Each has its own credit and errors. After OVERLOADED, use FetchStream for that partition.
+        pub async fn shared_fetch(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<
+                Message = super::SharedFetchRequest,
+            >,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::SharedFetchResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.LogService/SharedFetch",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.LogService", "SharedFetch"));
             self.inner.streaming(req, path, codec).await
         }
         /// Returns the first, last or timestamp-based offsets of partitions.

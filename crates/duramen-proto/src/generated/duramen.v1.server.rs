@@ -1868,6 +1868,21 @@ pub mod log_service_server {
             tonic::Response<Self::FetchStreamStream>,
             tonic::Status,
         >;
+        /// Server streaming response type for the SharedFetch method.
+        type SharedFetchStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<crate::v1::SharedFetchResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Carries many calls of FetchStream in one stream, which costs less if there are many partitions.
+        /// Each has its own credit and errors. After OVERLOADED, use FetchStream for that partition.
+        async fn shared_fetch(
+            &self,
+            request: tonic::Request<tonic::Streaming<crate::v1::SharedFetchRequest>>,
+        ) -> std::result::Result<
+            tonic::Response<Self::SharedFetchStream>,
+            tonic::Status,
+        >;
         /// Returns the first, last or timestamp-based offsets of partitions.
         async fn list_offsets(
             &self,
@@ -2179,6 +2194,54 @@ pub mod log_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = FetchStreamSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.LogService/SharedFetch" => {
+                    #[allow(non_camel_case_types)]
+                    struct SharedFetchSvc<T: LogService>(pub Arc<T>);
+                    impl<
+                        T: LogService,
+                    > tonic::server::StreamingService<crate::v1::SharedFetchRequest>
+                    for SharedFetchSvc<T> {
+                        type Response = crate::v1::SharedFetchResponse;
+                        type ResponseStream = T::SharedFetchStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                tonic::Streaming<crate::v1::SharedFetchRequest>,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as LogService>::shared_fetch(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SharedFetchSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -133,6 +133,7 @@ type Answers<T> = stream::Empty<Result<T, Status>>;
 impl LogService for Reader {
     type ProduceStreamStream = Answers<v1::ProduceResponse>;
     type FetchStreamStream = Answers<v1::FetchResponse>;
+    type SharedFetchStream = Answers<v1::SharedFetchResponse>;
 
     async fn produce(
         &self,
@@ -160,6 +161,13 @@ impl LogService for Reader {
         _: Request<Streaming<v1::FetchStreamRequest>>,
     ) -> Result<Response<Self::FetchStreamStream>, Status> {
         Err(served_directly())
+    }
+
+    async fn shared_fetch(
+        &self,
+        _request: Request<Streaming<v1::SharedFetchRequest>>,
+    ) -> Result<Response<Self::SharedFetchStream>, Status> {
+        Err(Status::unimplemented("this server has only single fetches"))
     }
 
     async fn list_offsets(

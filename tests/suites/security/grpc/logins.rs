@@ -75,8 +75,11 @@ async fn changed_password_ends_streams_and_a_stored_request_does_not_look_refuse
         node.run("Queue/Receive", receive()).await;
         let fetch = stalled_fetch(&node, &old).await;
         let producer = running(&old, "Log/ProduceStream", produce(record(1))).await;
+        let shared = shared_fetches::start(1, "orders", 1);
+        let mut shared = running::<SharedFetchResponse>(&old, "Log/SharedFetch", shared).await;
         node.run("Security/SetPassword", set("new password")).await;
         assert_eq!(end(fetch).await, ErrorCode::Unauthenticated);
+        assert_eq!(next(&mut shared).await.unwrap_err().code(), Code::Unauthenticated);
         assert_eq!(end::<ProduceResponse>(producer).await, ErrorCode::Unauthenticated);
     });
     assert_eq!(typed(&requested.unwrap_err()).code(), ErrorCode::UnknownOutcome);

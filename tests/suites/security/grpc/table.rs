@@ -38,6 +38,7 @@ fn row(
             match path {
                 "Log/ProduceStream" => first::<ProduceResponse>(&wire, path, request).await,
                 "Log/FetchStream" => first::<FetchResponse>(&wire, path, request).await,
+                "Log/SharedFetch" => first::<SharedFetchResponse>(&wire, path, request).await,
                 "Group/Member" => first::<MemberResponse>(&wire, path, request).await,
                 "Consumer/Consume" => first::<ConsumeResponse>(&wire, path, request).await,
                 _ => wire.call(path, request).await,
@@ -66,6 +67,7 @@ fn topics() -> Vec<Row> {
         row("Log/ProduceStream", &[(Write, TOPIC)], produce(record(1))),
         row("Log/Fetch", &[(Read, TOPIC)], fetch()),
         row("Log/FetchStream", &[(Read, TOPIC)], follow()),
+        row("Log/SharedFetch", &[(Read, TOPIC)], shared_fetches::start(1, "orders", 1 << 20)),
         row(
             "Log/ListOffsets",
             &[(Describe, TOPIC)],

@@ -1,0 +1,43 @@
+//! Lets the lingering batches of all partitions leave together, so that they share a write to their
+//! node and a sync there.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use duramen_env::panics::lock;
+use tokio::time::Instant;
+
+use super::end_of;
+
+/// The time at which the oldest lingering batch of a producer is due.
+#[derive(Debug, Default)]
+pub(super) struct Departures(Mutex<Option<Instant>>);
+
+impl Departures {
+    /// Returns how long a batch that was opened at `since` lingers: at most `linger`.
+    pub(super) fn linger(&self, since: Instant, linger: Duration) -> Duration {
+        let mut next = lock(&self.0);
+        match *next {
+            Some(next) if next > since => linger.min(next - since),
+            _ => {
+                *next = Some(end_of(since, linger));
+                linger
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn later_batches_leave_with_the_first() {
+        let (departures, start) = (Departures::default(), Instant::now());
+        let linger = |opened| {
+            let since = start + Duration::from_millis(opened);
+            departures.linger(since, Duration::from_millis(5)).as_millis()
+        };
+        assert_eq!([1, 2, 5, 0, 1, 6, 8, 1].map(linger), [5, 4, 1, 5, 5, 5, 3, 5]);
+    }
+}
