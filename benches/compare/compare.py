@@ -25,7 +25,7 @@ EXAMPLES = """\
 examples:
   compare.py install
   compare.py run --out results.json
-  compare.py run --rows produce-r3,e2e-r3 --systems duramen,kafka,nats --out results.json
+  compare.py run --rows produce-r3,e2e-r3 --systems duramen-kafka,kafka --out results.json
   compare.py run --wait-quiet 60 --again 2 --out results.json
   compare.py run --baseline earlier/duramen --systems duramen-kafka,baseline-kafka
   compare.py startup
@@ -81,7 +81,7 @@ def arguments():
     sub.add_argument("--peers", type=names(install.PEERS), default=list(install.PEERS),
                      help="systems to install: %s (default: all)" % ", ".join(install.PEERS))
 
-    sub = command("run", "Run the measurements, each on a new cluster")
+    sub = command("run", "Run the measurements")
     sub.add_argument("--rows", type=names(ROWS), default=list(ROWS),
                      help="workloads to measure: %s (default: all)" % ", ".join(ROWS))
     sub.add_argument("--systems", type=names(systems.SYSTEMS),
@@ -109,6 +109,7 @@ def arguments():
                      help="data directory of the servers, on a disk (default: data in --cache)")
     sub.add_argument("--out", type=Path, default=Path("results.json"), metavar="FILE",
                      help="written after every measurement (default: %(default)s)")
+    sub.add_argument("--page", type=Path, metavar="FILE", help="write the performance page at the end")
     sub.add_argument("--append", action="store_true", help="keep the existing results in FILE")
 
     sub = command("startup", "Measure the time from starting Duramen or Kafka to the first "
@@ -124,7 +125,7 @@ def arguments():
     sub.add_argument("--duramen", type=Path, default=ROOT / "target" / "release" / "duramen",
                      metavar="PATH", help="the Duramen program (default: %(default)s)")
 
-    sub = command("table", "Print results as Markdown")
+    sub = command("table", "Print results as the performance page")
     sub.add_argument("results", type=Path)
     return parser.parse_args()
 
@@ -150,7 +151,7 @@ def main():
     elif args.command == "amqp":
         run_amqp(args)
     else:
-        print(tables.render(json.loads(args.results.read_text())))
+        print(tables.render(json.loads(args.results.read_text())), end="")
     return 0
 
 

@@ -1,5 +1,6 @@
 """Runs the measurements one after the other and writes their results."""
 
+import argparse
 import contextlib
 import datetime
 import json
@@ -14,9 +15,10 @@ import time
 from pathlib import Path
 
 import systems
+import tables
 import warmth
 from processes import Watch, wait_for_quiet
-from rows import DISTURBED_CORES, ROWS, taken
+from rows import DISTURBED_CORES, ROWS, Row, taken
 
 # Free disk space that a measurement may need, with some margin.
 FREE_GB = 14
@@ -28,6 +30,9 @@ DEFAULT_SYSTEMS = ["duramen", "duramen-kafka", "kafka", "nats", "rabbitmq"]
 BASELINES = ["baseline", "baseline-kafka"]
 
 NOT_ON_DISK = {"tmpfs", "ramfs"}
+
+# What a measurement raises if a server or a client fails.
+FAILURES = (OSError, RuntimeError, ValueError, subprocess.SubprocessError)
 
 
 def run(args):
@@ -57,6 +62,8 @@ def run(args):
                 results["runs"].append(result)
                 args.out.write_text(json.dumps(results, indent=1) + "\n")
                 print(f"{row} {result['system']} {result['repeat']}: {summary(result)}", flush=True)
+    if args.page:
+        args.page.write_text(tables.render(results))
     return 1 if any("failed" in result for result in results["runs"]) else 0
 
 
@@ -75,13 +82,26 @@ class Clusters(contextlib.ExitStack):
 
     def get(self, system, nodes):
         if any(cluster.nodes != nodes for cluster in self.kept.values()):
-            self.close()
-            self.kept.clear()
+            self.stop_kept()
         if not is_kept(system):
             return self.start(system, nodes)
         if system not in self.kept:
             self.kept[system] = self.enter_context(self.start(system, nodes))
         return contextlib.nullcontext(self.kept[system])
+
+    def stop_kept(self) -> None:
+        self.close()
+        self.kept.clear()
+
+    def end_row(self, row: Row) -> None:
+        """Deletes the row's data. If a cluster has failed, the next row gets new ones."""
+        try:
+            for cluster in self.kept.values():
+                cluster.check()
+                cluster.forget(row, self.args)
+        except FAILURES as error:
+            print(f"  starting anew: {error}", flush=True)
+            self.stop_kept()
 
 
 def is_kept(system):
@@ -99,39 +119,35 @@ def applies(row, system):
 
 def measure_row(name, chosen, clusters, args):
     """Yields the results of a row. The systems take turns, so that a ratio compares close times."""
-    row, warmed = ROWS[name], {}
+    row = ROWS[name]
+    prepared = {system: warm_up(row, system, clusters, args) for system in chosen if is_kept(system)}
     for repeat in range(1, args.repeat + 1):
         for system in chosen:
             result = {"row": name, "title": row.title, "bench": row.bench, "nodes": row.nodes,
                       "size": row.size, "system": system, "name": systems.SYSTEMS[system].name,
-                      "repeat": repeat}
-            try:
-                for cold in chosen:
-                    if is_kept(cold) and cold not in warmed:
-                        warmed[cold] = None
-                        warmed[cold] = warm_up(row, cold, clusters, args)
-                if is_kept(system):
-                    if warmed[system] is None:
-                        raise RuntimeError(f"it was not warm within {args.warmup_kafka:g} s")
-                    result["warmup_s"] = warmed[system]
-                result |= least_disturbed(row, system, clusters, args)
-            except (OSError, RuntimeError, ValueError, subprocess.SubprocessError) as error:
-                result["failed"] = str(error)
+                      "repeat": repeat, **prepared.get(system, {})}
+            if "failed" not in result:
+                try:
+                    result |= least_disturbed(row, system, clusters, args)
+                except FAILURES as error:
+                    result["failed"] = str(error)
             yield result
-    for cluster in clusters.kept.values():
-        cluster.forget(row, args)
+    clusters.end_row(row)
 
 
 def warm_up(row, system, clusters, args):
-    """Repeats a workload until the JVMs are warm. Returns the seconds, or None if they are not."""
+    """Repeats a workload until the JVMs are warm. Returns the field "warmup_s", or "failed"."""
     began, rounds = time.monotonic(), []
     while not warmth.is_warm(rounds):
         if time.monotonic() - began > args.warmup_kafka:
-            return None
-        report = measure(row, system, clusters, args)
+            return {"failed": f"it was not warm within {args.warmup_kafka:g} s"}
+        try:
+            report = measure(row, system, clusters, args)
+        except FAILURES as error:
+            return {"failed": f"its warm-up has failed: {error}"}
         rounds.append(warmth.Round(report["compiler_cores"], 1 / report["server_cpu_s_per_gb"]))
         print(f"  warming up, {time.monotonic() - began:.0f} s: {summary(report)}", flush=True)
-    return round(time.monotonic() - began)
+    return {"warmup_s": round(time.monotonic() - began)}
 
 
 def least_disturbed(row, system, clusters, args):
@@ -222,7 +238,17 @@ def about(args, data, kind):
         "seconds": args.seconds,
         "warmup": args.warmup,
         "repeat": args.repeat,
+        "options": options(args),
     }
+
+
+def options(args: argparse.Namespace) -> list[str]:
+    """Returns the options that repeat a run, without the paths of this machine."""
+    found = [f"--systems {','.join(args.systems)} --repeat {args.repeat}"]
+    found.append(f"--seconds {args.seconds:g} --warmup {args.warmup:g} --jvm {args.jvm}")
+    if args.rows != list(ROWS):
+        found.append(f"--rows {','.join(args.rows)}")
+    return found
 
 
 def file_system(path):

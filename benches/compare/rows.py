@@ -31,7 +31,7 @@ class Row:
     batch: int = 1
     # Records per second of an end-to-end row.
     rate: int = 1000
-    # Seconds in which a new topic gets its files, before the usual warm-up.
+    # Seconds in which a new topic gets its files and the client its connections, before the usual warm-up.
     settling: int = 0
 
     @property
@@ -56,7 +56,7 @@ ROWS = {
               settling=6),
     "turn-1000-r3": Row("e2e", "5,000 records/s over 1,000 partitions", 3, partitions=1000, rate=5000,
                         settling=20),
-    "follow-r1": Row("e2e", "100 consumers follow 200 records/s", 1,
+    "follow-r1": Row("e2e", "deliveries to 100 consumers of 200 records/s", 1,
                      partitions=12, clients=100, rate=200, linger_ms=0),
     "replay-r1": Row("consume", "replay batches of 1 MB", 1, preload_mb=1000),
     "replay-single-r1": Row("consume", "replay batches of one record", 1,

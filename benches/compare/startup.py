@@ -30,7 +30,7 @@ def run(args):
     for name, runs in results.items():
         *seconds, memory = map(statistics.median, zip(*runs))
         cells = " | ".join(f"{value:.2f} s" for value in seconds)
-        print(f"| {systems.SYSTEMS[name].name} | {cells} | {memory:.0f} MB |")
+        print(f"| {systems.SYSTEMS[name].name.split(',')[0]} | {cells} | {memory:.0f} MB |")
 
 
 def measure(cluster):

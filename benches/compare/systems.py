@@ -19,7 +19,7 @@ READY_SECONDS = 120
 # Maximum memory for Redis.
 REDIS_MEMORY = "6gb"
 
-# Settings of Kafka's JVM. The first is that of its start script. README.md compares them.
+# Settings of Kafka's JVM. The first is that of its start script.
 JVMS = {
     "g1": ["-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35",
            "-XX:+ExplicitGCInvokesConcurrent"],
@@ -45,21 +45,21 @@ class System:
 
 
 SYSTEMS = {
-    "duramen": System("Duramen", "duramen", True, "fsync", "fsync on a majority"),
+    "duramen": System("Duramen, SDK", "duramen", True, "fsync", "fsync on a majority"),
     "duramen-kafka": System("Duramen, franz-go", "duramen-kafka", True,
                             "fsync", "fsync on a majority"),
     "baseline": System("baseline", "baseline", True, "fsync", "fsync on a majority"),
     "baseline-kafka": System("baseline, franz-go", "baseline-kafka", True,
                              "fsync", "fsync on a majority"),
-    "kafka": System("Kafka", "kafka", False, "page cache", "page cache of all in sync"),
-    "kafka-fsync": System("Kafka, flush.messages=1", "kafka", True,
+    "kafka": System("Kafka, no fsync", "kafka", False, "page cache", "page cache of all in sync"),
+    "kafka-fsync": System("Kafka, fsync", "kafka", True,
                           "fsync", "fsync on all in sync"),
-    "nats": System("NATS JetStream", "nats", False,
+    "nats": System("NATS JetStream, no fsync", "nats", False,
                    "page cache, fsync every 2 min", "page cache of a majority"),
     "nats-fsync": System("NATS JetStream, sync always", "nats", True,
                          "fsync", "fsync on a majority"),
     "rabbitmq": System("RabbitMQ quorum queue", "rabbitmq", True, "fsync", "fsync on a majority"),
-    "redis": System("Redis Streams", "redis", False, "page cache, fsync every second"),
+    "redis": System("Redis Streams, fsync every second", "redis", False, "page cache, fsync every second"),
     "redis-fsync": System("Redis Streams, fsync always", "redis", True, "fsync"),
 }
 
@@ -119,7 +119,7 @@ class Cluster:
         command = self.command(row, args) + [
             "--servers", ",".join(self.addresses), "--pids", ",".join(map(str, self.pids)),
             "--size", row.size, "--partitions", row.partitions, "--replicas", self.nodes,
-            "--seconds", args.seconds, "--warmup", args.warmup + (0 if self.is_kept else row.settling)]
+            "--seconds", args.seconds, "--warmup", args.warmup + row.settling]
         if row.bench == "consume":
             command += ["--preload-mb", row.preload_mb]
         if row.bench == "e2e":
@@ -261,7 +261,8 @@ class Kafka(Cluster):
                 f"log.dirs={self.data / str(node)}",
                 f"min.insync.replicas={min(2, self.nodes)}",
                 "num.network.threads=2",
-                "num.io.threads=2",
+                # A sync blocks its thread, so Kafka then gets its default number of them.
+                *(["log.flush.interval.messages=1"] if self.system.is_durable else ["num.io.threads=2"]),
                 "log.retention.ms=-1",
                 "auto.create.topics.enable=false",
                 "log.segment.delete.delay.ms=0",
@@ -271,6 +272,8 @@ class Kafka(Cluster):
                 "transaction.state.log.num.partitions=16",
                 f"transaction.state.log.replication.factor={self.nodes}",
                 f"transaction.state.log.min.isr={min(2, self.nodes)}",
+                # With the default of 20 ms, a busy client's transactions would wait for this timer.
+                "add.partitions.to.txn.retry.backoff.ms=2",
                 "group.initial.rebalance.delay.ms=0",
                 ""]))
             with open(self.data / f"format-{node}", "wb") as output:
@@ -291,7 +294,7 @@ class Kafka(Cluster):
                               "kafka.Kafka", self.data / f"{node}.properties"])
 
     def command(self, row, args):
-        return [*franz_client(row, args), *(["--flush"] if self.system.is_durable else [])]
+        return franz_client(row, args)
 
     def forget(self, row, args):
         output_of(install.franz_program(args.cache), "delete", "--servers", ",".join(self.addresses))

@@ -1,8 +1,10 @@
-"""Presents the results of a run as Markdown."""
+"""Presents the results of a run as the performance page."""
 
 from collections.abc import Sequence
 from statistics import median
 from typing import Any
+
+from rows import DISTURBED_CORES, taken
 
 Run = dict[str, Any]
 
@@ -12,10 +14,23 @@ COMPARED_WITH = {"kafka": "duramen-kafka", "kafka-fsync": "duramen-kafka", "base
 # A smaller difference is noise.
 LOSS = 1.05
 
+INTRODUCTION = """\
+# Performance
+
+This page is the output of one run of a release build. [The harness](../../benches/compare/README.md) describes its workloads and settings, and
+how Kafka is warmed up. [Costs](../operate/costs.md) has figures for single features, and `duramen bench` measures a cluster of your own.
+"""
+
+LEGEND = """\
+Duramen acknowledges a record after an fsync on a majority. CPU is the time of all servers for one record or operation. MB is their memory; Kafka's
+is mostly its fixed heap. The lead compares pairs of runs by their rate, or by their p50 if they have one, and is above 1 if Duramen is better.
+Kafka is compared with Duramen through the same client, franz-go, and other systems with the SDK.
+"""
+
 
 def render(results: dict[str, Any]) -> str:
     runs: list[Run] = results["runs"]
-    lines = [machine(results["about"]), ""]
+    lines = [INTRODUCTION, command(results["about"]), "", machine(results["about"]), "", LEGEND]
     for nodes, title in ((1, "One node"), (3, "Three nodes")):
         rows = dict.fromkeys(run["row"] for run in runs if run["nodes"] == nodes)
         if not rows:
@@ -25,7 +40,13 @@ def render(results: dict[str, Any]) -> str:
         for row in rows:
             lines += row_lines([run for run in runs if run["row"] == row])
         lines.append("")
-    return "\n".join([*lines, "## Where Duramen loses", *(losses(runs) or ["In none of these rows."])])
+    findings = [*losses(runs), *not_compared(runs)] or ["In none of these rows."]
+    return "\n".join([*lines, "## Where Duramen loses", *findings, ""])
+
+
+def command(about: dict[str, Any]) -> str:
+    lines = ["benches/compare/compare.py run --page docs/reference/performance.md", *about["options"]]
+    return "```bash\n" + " \\\n    ".join(lines) + "\n```"
 
 
 def row_lines(runs: Sequence[Run]) -> list[str]:
@@ -36,6 +57,9 @@ def row_lines(runs: Sequence[Run]) -> list[str]:
         name = own[0]["name"]
         if len(done) < len(own):
             name += f" ({len(own) - len(done)} of {len(own)} runs failed)"
+        disturbed = sum(taken(run) > DISTURBED_CORES for run in done)
+        if disturbed:
+            name += f" ({disturbed} disturbed)"
         latency = ""
         if own[0]["bench"] == "e2e":
             latency = f"{middle(done, 'p50_us', 1e3)}/{middle(done, 'p99_us', 1e3)}"
@@ -66,21 +90,38 @@ def leads(runs: Sequence[Run], peer: str, figure: str) -> list[float]:
 
 def losses(runs: Sequence[Run]) -> list[str]:
     words = {
-        "records_per_s": "{:.2f} times the rate",
-        "p50_us": "a p50 that is {:.2f} times lower",
-        "p99_us": "a p99 that is {:.2f} times lower",
-        "server_us": "{:.2f} times less CPU time",
+        "records_per_s": "reaches {share:.2f} of its rate",
+        "p50_us": "has {factor:.2f} times its p50",
+        "p99_us": "has {factor:.2f} times its p99",
+        "server_us": "needs {factor:.2f} times its CPU time",
     }
     lines = []
     for first in {(run["row"], run["system"]): run for run in runs}.values():
         row = [run for run in runs if run["row"] == first["row"]]
         figures = ["p50_us", "p99_us"] if first["bench"] == "e2e" else ["records_per_s"]
-        ratios = {figure: leads(row, first["system"], figure) for figure in [*figures, "server_us"]}
-        lost = [words[figure].format(1 / median(it)) for figure, it in ratios.items() if it and 1 / median(it) >= LOSS]
+        lost = []
+        for figure in [*figures, "server_us"]:
+            share = median(leads(row, first["system"], figure) or [1])
+            if 1 / share >= LOSS:
+                lost.append(words[figure].format(share=share, factor=1 / share))
         if lost:
-            nodes = "one node" if first["nodes"] == 1 else "three nodes"
-            lines.append(f"- {first['name']} has {' and '.join(lost)}: {first['title']} ({nodes}).")
+            lines.append(f"- {place(first)}: Duramen {' and '.join(lost)}.")
     return lines
+
+
+def not_compared(runs: Sequence[Run]) -> list[str]:
+    """Names the peers without a pair of runs, because Duramen may lose against them too."""
+    lines = []
+    for first in {(run["row"], run["system"]): run for run in runs}.values():
+        row = [run for run in runs if run["row"] == first["row"]]
+        if first["system"] not in OWN and not leads(row, first["system"], "server_us"):
+            lines.append(f"- {place(first)}: unknown, because no pair of runs succeeded.")
+    return lines
+
+
+def place(run: Run) -> str:
+    nodes = "one node" if run["nodes"] == 1 else "three nodes"
+    return f"{run['title'][0].upper()}{run['title'][1:]}, {nodes}, against {run['name']}"
 
 
 def middle(runs: Sequence[Run], figure: str, unit: float = 1) -> str:

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -20,7 +21,8 @@ func ownName(client int) string {
 func transactions(ctx context.Context, it load) (report, error) {
 	value := randomValue(it)
 	return measure(ctx, it, func(ctx context.Context, number int, counts *window) error {
-		client, err := connect(it, kgo.TransactionalID(ownName(number)))
+		// Kafka answers before it has stored the markers, and refuses the next transaction until then.
+		client, err := connect(it, kgo.TransactionalID(ownName(number)), kgo.ConcurrentTransactionsBackoff(2*time.Millisecond))
 		if err != nil {
 			return err
 		}

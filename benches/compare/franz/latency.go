@@ -66,9 +66,9 @@ func endToEnd(ctx context.Context, it load) (report, error) {
 	running.Go(func() { send(ctx, fail, producer, plan, it) })
 	pause(ctx, time.Until(plan.due(plan.first)))
 	before := usedSoFar(it.pids)
-	pause(ctx, time.Until(plan.due(plan.last)))
-	used := usedSoFar(it.pids).since(before)
+	// The time of a system that falls behind counts until its last record has arrived.
 	running.Wait()
+	used := usedSoFar(it.pids).since(before)
 	if err := context.Cause(ctx); err != nil {
 		return report{}, err
 	}

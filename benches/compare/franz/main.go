@@ -35,7 +35,7 @@ type load struct {
 	size, partitions, replicas, rate int
 	clients, batchBytes, preloadMB   int
 	warmup, measured, linger         time.Duration
-	isSynced, isKept                 bool
+	isKept                           bool
 }
 
 func parse(arguments []string) (load, error) {
@@ -49,13 +49,12 @@ func parse(arguments []string) (load, error) {
 	pids := flags.String("pids", "", "processes of the servers, whose CPU time is measured")
 	flags.StringVar(&it.topic, "topic", "bench", "the topic, which is created if it is missing")
 	flags.BoolVar(&it.isKept, "keep", false, "do not delete the topic afterwards")
-	flags.BoolVar(&it.isSynced, "flush", false, "let Kafka sync each batch")
 	flags.IntVar(&it.size, "size", 1000, "bytes of a value")
 	flags.IntVar(&it.partitions, "partitions", 12, "partitions of the topic")
 	flags.IntVar(&it.replicas, "replicas", 3, "replicas of each partition")
 	flags.IntVar(&it.rate, "rate", 1000, "records per second (e2e)")
 	flags.IntVar(&it.clients, "clients", 1, "clients that run at a time; in e2e, consumers")
-	flags.IntVar(&it.batchBytes, "batch-bytes", 1_000_000, "largest batch; 0 writes each record alone")
+	flags.IntVar(&it.batchBytes, "batch-bytes", 1_000_000, "largest batch; with 0, consume writes each record alone")
 	flags.IntVar(&it.preloadMB, "preload-mb", 36, "what is written before it is read (consume)")
 	warmup := flags.Float64("warmup", 2, "seconds before the measurement")
 	seconds := flags.Float64("seconds", 6, "seconds of the measurement")

@@ -39,11 +39,7 @@ func createTopic(ctx context.Context, it load) error {
 }
 
 func tryTopic(ctx context.Context, admin *kadm.Client, it load) error {
-	options := map[string]*string{}
-	if it.isSynced {
-		options["flush.messages"] = kadm.StringPtr("1")
-	}
-	_, err := admin.CreateTopic(ctx, int32(it.partitions), int16(it.replicas), options, it.topic)
+	_, err := admin.CreateTopic(ctx, int32(it.partitions), int16(it.replicas), nil, it.topic)
 	if err != nil && !errors.Is(err, kerr.TopicAlreadyExists) {
 		return err
 	}
