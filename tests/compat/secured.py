@@ -7,6 +7,7 @@ import random
 import re
 import resource
 import shutil
+import signal
 import socket
 import ssl
 import subprocess
@@ -30,6 +31,19 @@ def wait_for(condition, context="", patience=PATIENCE):
         assert time.monotonic() < deadline, str(context)
         time.sleep(patience / 1200)
     return value
+
+
+def freeze(pid):
+    """Stops a process. Its threads keep running until the one that gets the signal has had its turn."""
+
+    def is_stopped():
+        try:
+            return all(it.read_text().rsplit(")", 1)[1].split()[0] == "T" for it in Path(f"/proc/{pid}/task").glob("*/stat"))
+        except (FileNotFoundError, ProcessLookupError):
+            return False
+
+    os.kill(pid, signal.SIGSTOP)
+    wait_for(is_stopped)
 
 
 def size(variable):

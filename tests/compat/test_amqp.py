@@ -19,7 +19,7 @@ from pika import BasicProperties as Properties
 from pika.exceptions import AMQPError, ChannelClosedByBroker, ConnectionClosedByBroker, UnroutableError
 from protocols.amqp import Client
 from conftest import Cluster
-from secured import HOST, PATIENCE, PROGRAM, Servers, free_ports, wait_for
+from secured import HOST, PATIENCE, PROGRAM, Servers, free_ports, freeze, wait_for
 
 
 def connect(address, **options):
@@ -430,7 +430,7 @@ def test_queue_that_is_declared_during_its_deletion_gets_new_topics():
                 deleted, deadline = pool.submit(deleter.queue_delete, "jobs"), time.monotonic() + PATIENCE
                 while exists(declarer, "jobs"):
                     assert time.monotonic() < deadline
-                os.kill(cluster.nodes[3]["pid"], signal.SIGSTOP)
+                freeze(cluster.nodes[3]["pid"])
                 try:
                     declarer.queue_declare("jobs", arguments=arguments)
                 finally:

@@ -9,7 +9,7 @@ import confluent_kafka as ck
 import pytest
 from differential.stage import FOLLOWER, LEADER, STRANGER, Stage, until
 from differential.wire import batch, batches
-from secured import HOST, KAFKA, PATIENCE, Servers
+from secured import HOST, KAFKA, PATIENCE, Servers, freeze
 
 
 @pytest.fixture(scope="module")
@@ -68,7 +68,7 @@ def test_sdk_reads_from_its_rack_until_that_node_dies(servers, stage, request):
 def test_follower_does_not_serve_a_record_that_only_half_of_the_replicas_have(servers, stage):
     stage.store(batch())
     for node in (STRANGER, 4):
-        servers.processes[node].send_signal(signal.SIGSTOP)
+        freeze(servers.processes[node].pid)
     try:
         assert stage.produce(batch(), timeout_ms=300)["error_code"] != 0
         fetched = stage.fetch(2, FOLLOWER, rack_id="r2", min_bytes=1, max_wait_ms=300)

@@ -3,7 +3,6 @@
 import contextlib
 import os
 import re
-import signal
 import socket
 import struct
 import subprocess
@@ -14,7 +13,7 @@ import pika
 import pytest
 import requests
 from confluent_kafka import KafkaError, KafkaException, Producer
-from secured import GRPC, HOST, HTTP, KAFKA, PATIENCE, PEER, PROGRAM, Servers, wait_for
+from secured import GRPC, HOST, HTTP, KAFKA, PATIENCE, PEER, PROGRAM, Servers, freeze, wait_for
 from sick.network import Proxy
 
 
@@ -149,7 +148,7 @@ def test_only_a_change_has_an_unknown_outcome(tmp_path, path, body, code):
         leader = servers.json("cluster describe", login="")["controller"]
         asked, *paused = sorted(servers.ids, key=lambda node: node == leader)
         for node in paused:
-            servers.processes[node].send_signal(signal.SIGSTOP)
+            freeze(servers.processes[node].pid)
         answer = requests.post(f"http://{HOST}:{servers.port(asked, HTTP)}{path}", json=body, timeout=PATIENCE)
         assert answer.json()["error"] == code
 
@@ -181,7 +180,7 @@ def test_frozen_node_does_not_delay_the_list_of_topics(tmp_path):
     with Servers(tmp_path, 3) as servers:
         servers.start(servers.ids, "off")
         servers.run("topic create single --partitions 3 --replicas 1", login="")
-        servers.processes[3].send_signal(signal.SIGSTOP)
+        freeze(servers.processes[3].pid)
 
         def is_answered():
             # Asking the frozen node would take 2 s each time.

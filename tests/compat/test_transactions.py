@@ -16,6 +16,7 @@ import pytest
 from confluent_kafka import admin as ck_admin
 from conftest import Cluster
 from differential.wire import Node
+from secured import freeze
 
 KILLS = int(os.environ.get("KILLS", "3"))
 PARTITIONS = 3
@@ -151,7 +152,7 @@ def test_search_for_a_coordinator_waits_for_its_election():
         while coordinators() != {1, 2, 3}:
             # A connection that has waited in vain would not wait again.
             node.close()
-        os.kill(cluster.nodes[3]["pid"], signal.SIGSTOP)
+        freeze(cluster.nodes[3]["pid"])
         while not (found := coordinators()) <= {1, 2}:
             assert -1 not in found
     finally:
