@@ -16,7 +16,7 @@ pub(crate) const FETCH_ANSWERS_WAITING: usize = 2;
 /// share the connection fairly.
 pub(crate) const FETCH_STREAM_BYTES: u64 = 1 << 20;
 
-/// Fetches in all shared streams of a node. The limit of a connection's streams does not count them.
+/// Fetches in all shared streams of a node. Each also counts as an open call.
 pub(crate) const SHARED_FETCHES_MAX: usize = 16_384;
 
 /// Maximum wait for new records before a fetch stream checks its state again.

@@ -108,8 +108,8 @@ impl LogApi {
                 let is_routed = is_routed(&api.broker, request.headers());
                 let client_id = client_id(request.headers()).to_owned();
                 // Many fetches may start while responses fill the connection's account.
-                let own = Account::open(api.broker.client_memory());
-                let requests = messages(request, &own, limits::FETCH_REQUEST_BYTES_MAX);
+                let requests =
+                    messages(request, account.for_control(), limits::FETCH_REQUEST_BYTES_MAX);
                 let side = Side::of_call();
                 let caller = Caller { api, is_routed, session, client_id, account, side };
                 respond(Ok(shared_fetch::serve(caller, Box::pin(requests))))

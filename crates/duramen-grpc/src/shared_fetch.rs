@@ -104,7 +104,9 @@ impl Fetches {
     fn handle(&mut self, request: v1::SharedFetchRequest) -> Result<Option<Answer>, Status> {
         let v1::SharedFetchRequest { id, request } = request;
         let Some(request) = request else {
-            self.open.remove(&id).inspect(|open| open.abort.abort());
+            if let Some(open) = self.open.remove(&id) {
+                open.abort.abort();
+            }
             return Ok(None);
         };
         let Some(start) = &request.start else {
@@ -117,7 +119,8 @@ impl Fetches {
         if self.open.contains_key(&id) {
             return Err(status(&translate::invalid("id", "must not be that of an open fetch")));
         }
-        let Ok(place) = Arc::clone(&self.caller.api.shared_fetches).try_acquire_owned() else {
+        let permit = Arc::clone(&self.caller.api.shared_fetches).try_acquire_owned();
+        let Some(place) = permit.ok().zip(self.caller.account.try_call()) else {
             let refusal = error_response(start.partition, &BrokerError::Overloaded);
             return Ok(Some(answer(id, Some(refusal))));
         };

@@ -48,7 +48,7 @@ pub use channel::{Channel, ChannelError};
 pub use incoming::{Admission, Admitted, Incoming};
 #[cfg(feature = "server")]
 pub use log_limit::LogLimit;
-pub use memory::{Account, Charge, ClientMemory, MemoryLimits, charged};
+pub use memory::{Account, Charge, ClientMemory, MemoryLimits, OpenCall, charged};
 #[cfg(feature = "server")]
 pub use places::{Occupant, Place, Places, Share};
 #[cfg(feature = "server")]

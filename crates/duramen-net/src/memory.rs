@@ -198,6 +198,7 @@ struct Shared {
     freed: Notify,
     close: Arc<Notify>,
     large: OnceLock<Account>,
+    control: OnceLock<Account>,
 }
 
 impl Drop for Shared {
@@ -221,7 +222,21 @@ impl Account {
         state.connections.insert(id, Holder { held: 0, calls: 0, released_at, close: closing });
         drop(state);
         let memory = Arc::clone(memory);
-        Self(Arc::new(Shared { memory, id, freed: Notify::new(), close, large: OnceLock::new() }))
+        Self(Arc::new(Shared {
+            memory,
+            id,
+            freed: Notify::new(),
+            close,
+            large: OnceLock::new(),
+            control: OnceLock::new(),
+        }))
+    }
+
+    /// Returns the connection's account for requests that must arrive while responses fill its share.
+    #[must_use]
+    pub fn for_control(&self) -> &Self {
+        let Shared { memory, close, control, .. } = &*self.0;
+        control.get_or_init(|| Self::closed_by(memory, Arc::clone(close)))
     }
 
     /// Notes that the connection waits for the node's memory, so that it does not count as stalled.
@@ -252,6 +267,12 @@ impl Account {
         let own = state.connections.get(&self.0.id).map_or(0, |holder| holder.calls);
         let calls_max = if is_stranger && own > 0 { CALLS_MAX / 2 } else { CALLS_MAX };
         own < calls_max.saturating_sub(state.calls)
+    }
+
+    /// Counts work within a call of a user like a call of its own, if the connection may have another.
+    #[must_use]
+    pub fn try_call(&self) -> Option<OpenCall> {
+        self.may_call(false).then(|| self.count_call())
     }
 
     /// Counts a call as open until the result is dropped.
@@ -358,7 +379,7 @@ impl State {
 
 /// A call that is counted as open.
 #[derive(Debug)]
-pub(crate) struct OpenCall(Account);
+pub struct OpenCall(Account);
 
 impl Drop for OpenCall {
     fn drop(&mut self) {

@@ -101,9 +101,7 @@ async fn connections_leave_open_calls_for_others() {
     let mut calls = Vec::new();
     for _ in 0..5 {
         let account = Account::open(&memory);
-        while account.may_call(false) {
-            calls.push(account.count_call());
-        }
+        calls.extend(std::iter::from_fn(|| account.try_call()));
     }
     let free = CALLS_MAX - calls.len();
     assert!((CALLS_MAX / 64..=CALLS_MAX / 32).contains(&free), "{free} calls are left");
@@ -118,6 +116,17 @@ async fn responses_have_room_when_requests_take_all_they_can() {
     let consumer = Account::open(&memory);
     assert!(consumer.take(16 * MIB, 16 * MIB).now_or_never().is_some());
     assert_eq!(requests.len(), 12);
+}
+
+#[tokio::test(start_paused = true)]
+async fn control_requests_of_all_streams_have_one_share_and_can_close_their_connection() {
+    let memory = ClientMemory::new(128 * MIB);
+    let account = Account::open(&memory);
+    let held: Vec<_> = (0..100).filter_map(|_| account.for_control().charge(MIB)).collect();
+    assert_eq!(held.len(), CONNECTION_BYTES_MAX / MIB);
+    tokio::time::advance(Duration::from_secs(60)).await;
+    assert!(Account::open(&memory).charge(128 * MIB).is_none());
+    assert!(must_close(&account));
 }
 
 #[tokio::test]
