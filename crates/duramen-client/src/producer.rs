@@ -3,9 +3,9 @@
 
 mod accumulator;
 mod delivery;
-mod departures;
 mod growing;
 mod in_flight;
+mod linger;
 mod options;
 mod pace;
 mod sealed;
@@ -100,7 +100,7 @@ pub(crate) struct Shared {
     dead: OnceLock<ClientError>,
     /// The number of running flushes. While it is nonzero, batches do not linger.
     flushes: AtomicU64,
-    departures: departures::Departures,
+    linger_deadline: linger::LingerDeadline,
 }
 
 /// The state shared by the callers and the worker of one partition.
@@ -149,7 +149,7 @@ impl Producer {
             closed: AtomicBool::new(false),
             dead: OnceLock::new(),
             flushes: AtomicU64::new(0),
-            departures: departures::Departures::default(),
+            linger_deadline: linger::LingerDeadline::default(),
         };
         let (shared, runtime) = (Arc::new(shared), Handle::current());
         let follow = || {

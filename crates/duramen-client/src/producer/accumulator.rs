@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::delivery::{Completer, Delivery, Outcome};
 use super::end_of;
+use super::linger::LingerDeadline;
 use super::options::ProducerOptions;
 use super::sealed::{Permits, Taken};
 use crate::monitor::Monitor;
@@ -24,6 +25,8 @@ pub(super) struct Open {
     pub(super) permits: Permits,
     /// When its first record was added.
     pub(super) since: Instant,
+    /// How long it lingers, once that is decided.
+    pub(super) linger: Option<Duration>,
 }
 
 impl Open {
@@ -34,6 +37,7 @@ impl Open {
             completer: Completer::new(monitor),
             permits: Permits::default(),
             since: Instant::now(),
+            linger: None,
         }
     }
 
@@ -143,9 +147,10 @@ impl Accumulator {
         self.batches + u64::from(!fits)
     }
 
-    /// When the first record was added to the open batch.
-    pub(super) fn open_since(&self) -> Option<Instant> {
-        self.open.as_ref().map(|open| open.since)
+    /// Returns how long the open batch lingers. This is decided once, because the deadline moves on.
+    pub(super) fn linger(&mut self, deadline: &LingerDeadline, longest: Duration) -> Duration {
+        let Some(open) = &mut self.open else { return longest };
+        *open.linger.get_or_insert_with(|| deadline.linger(open.since, longest))
     }
 
     /// Takes the oldest batch that is full, or has waited for `linger` and has `bytes_min`.
@@ -158,7 +163,7 @@ impl Accumulator {
         if let Some(full) = self.full.pop_front() {
             return NextBatch::Batch(Box::new(full));
         }
-        let Some(since) = self.open_since() else {
+        let Some(since) = self.open.as_ref().map(|open| open.since) else {
             return NextBatch::Nothing;
         };
         let at = end_of(since, linger);
@@ -241,6 +246,19 @@ mod tests {
         let mut batches = Accumulator::default();
         let wakes = [1, 1, limits::SMALL_BATCH_BYTES, 1].map(|len| append(&mut batches, len, 0));
         assert_eq!(wakes, [true, false, true, false]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn batch_keeps_its_deadline_when_a_later_one_sets_the_next() {
+        let deadline = LingerDeadline::default();
+        let longest = Duration::from_millis(5);
+        let mut partitions = [(); 3].map(|()| Accumulator::default());
+        for batches in &mut partitions {
+            append(batches, 1, 0);
+            batches.linger(&deadline, longest);
+            tokio::time::advance(Duration::from_millis(3)).await;
+        }
+        assert_eq!(partitions.map(|mut it| it.linger(&deadline, longest).as_millis()), [5, 2, 5]);
     }
 
     #[test]

@@ -174,9 +174,8 @@ impl Worker {
         let waits = !self.window.is_empty() && self.stream.as_ref().is_some_and(|it| it.is_busy());
         let bytes_min = if waits { limits::SMALL_BATCH_BYTES } else { 0 };
         let mut batches = cell.lock();
-        let longest = self.shared.options.linger;
-        let linger = batches.open_since().map(|it| self.shared.departures.linger(it, longest));
-        batches.take_due(Instant::now(), linger.unwrap_or(longest), bytes_min)
+        let linger = batches.linger(&self.shared.linger_deadline, self.shared.options.linger);
+        batches.take_due(Instant::now(), linger, bytes_min)
     }
 
     fn seal(&mut self, open: super::accumulator::Open) -> Option<Sealed> {

@@ -25,6 +25,7 @@ fn batch(place: u32, maybe_stored: bool) -> (Sealed, Delivery) {
         completer: Completer::default(),
         permits: Permits::default(),
         since: Instant::now(),
+        linger: None,
     };
     let delivery = Delivery {
         outcome: Arc::clone(open.completer.outcome()),

@@ -11,9 +11,9 @@ use super::end_of;
 
 /// The time at which the oldest lingering batch of a producer is due.
 #[derive(Debug, Default)]
-pub(super) struct Departures(Mutex<Option<Instant>>);
+pub(super) struct LingerDeadline(Mutex<Option<Instant>>);
 
-impl Departures {
+impl LingerDeadline {
     /// Returns how long a batch that was opened at `since` lingers: at most `linger`.
     pub(super) fn linger(&self, since: Instant, linger: Duration) -> Duration {
         let mut next = lock(&self.0);
@@ -33,10 +33,10 @@ mod tests {
 
     #[test]
     fn later_batches_leave_with_the_first() {
-        let (departures, start) = (Departures::default(), Instant::now());
+        let (deadline, start) = (LingerDeadline::default(), Instant::now());
         let linger = |opened| {
             let since = start + Duration::from_millis(opened);
-            departures.linger(since, Duration::from_millis(5)).as_millis()
+            deadline.linger(since, Duration::from_millis(5)).as_millis()
         };
         assert_eq!([1, 2, 5, 0, 1, 6, 8, 1].map(linger), [5, 4, 1, 5, 5, 5, 3, 5]);
     }
