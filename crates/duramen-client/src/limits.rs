@@ -103,8 +103,8 @@ pub(crate) const CREDIT_BYTES_MAX: u64 = 8 << 20;
 /// Target size of a fetch response.
 pub(crate) const FETCH_BYTES: u64 = 1 << 20;
 
-/// Responses of a shared stream that wait for the task of their partition.
-pub(crate) const SHARED_FETCH_QUEUE: usize = 4;
+/// Responses of a shared stream that wait for the task of their partition. Its credit limits their bytes.
+pub(crate) const SHARED_FETCH_QUEUE: usize = 1024;
 
 /// Maximum number of queued messages to a fetch stream: its start and credit grants.
 pub(crate) const CREDIT_QUEUE: usize = 4;

@@ -112,11 +112,25 @@ struct State {
 
 impl State {
     fn send(&mut self, id: u64, request: v1::FetchStreamRequest) {
-        match self.unsent.get_mut(&id) {
-            Some(Some(earlier)) => earlier.credit_bytes += request.credit_bytes,
-            _ => drop(self.unsent.insert(id, Some(request))),
+        if let Some(Some(earlier)) = self.unsent.get_mut(&id) {
+            earlier.credit_bytes += request.credit_bytes;
+        } else {
+            self.unsent.insert(id, Some(request));
         }
         self.wake();
+    }
+
+    /// Never waits, because a consumer whose runtime pauses would stop all others. Its fetch ends
+    /// instead, and starts again when it has read what it has.
+    fn deliver(&mut self, id: u64, response: Option<v1::FetchResponse>) {
+        let Some(response) = response else {
+            self.open.remove(&id);
+            return;
+        };
+        let Some(fetch) = self.open.get(&id) else { return };
+        if fetch.try_send(response).is_err() {
+            self.close(id);
+        }
     }
 
     fn close(&mut self, id: u64) {
@@ -144,12 +158,12 @@ impl Drop for State {
 
 impl SharedStream {
     /// Starts to open the stream.
-    pub(super) fn open(env: &Env, connection: Arc<Named>) -> Arc<Self> {
+    pub(super) fn open(env: &Env, connection: Named) -> Arc<Self> {
         let state = Arc::<Mutex<State>>::default();
         let (report, phase) = watch::channel(Phase::Opening);
         let reader = Reader { state: Arc::clone(&state), report };
         let reading = async move {
-            let result = read(&connection, &reader.state, &reader.report).await;
+            let result = read(connection, &reader.state, &reader.report).await;
             reader.report.send_replace(Phase::Ended(result));
             drop(reader);
         };
@@ -198,27 +212,18 @@ impl Drop for Reader {
     }
 }
 
-/// Passes responses to their fetches until the stream ends. A fetch takes them at once, because its
-/// credit limits what it has to keep.
+/// Passes responses to their fetches until the stream ends.
 async fn read(
-    connection: &Named,
+    mut connection: Named,
     state: &Arc<Mutex<State>>,
     report: &watch::Sender<Phase>,
 ) -> Result<(), Status> {
     let path = "/duramen.v1.LogService/SharedFetch";
     let requests = requests(Arc::downgrade(state));
-    let mut answers = call(&mut connection.clone(), path, requests).await?;
+    let mut answers = call(&mut connection, path, requests).await?;
     report.send_replace(Phase::Open);
     while let Some(v1::SharedFetchResponse { id, response }) = answers.message().await? {
-        let Some(response) = response else {
-            lock(state).open.remove(&id);
-            continue;
-        };
-        let fetch = lock(state).open.get(&id).cloned();
-        if let Some(fetch) = fetch {
-            // The fetch may have ended meanwhile.
-            drop(fetch.send(response).await);
-        }
+        lock(state).deliver(id, response);
     }
     Ok(())
 }
@@ -233,4 +238,25 @@ fn requests(state: Weak<Mutex<State>>) -> impl Stream<Item = v1::SharedFetchRequ
         };
         Poll::Ready(Some(v1::SharedFetchRequest { id, request }))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fetch_with_a_full_queue_ends_after_its_responses_and_others_continue() {
+        let mut state = State::default();
+        let mut queues = [1, 2].map(|id| {
+            let (sender, queue) = mpsc::channel(1);
+            state.open.insert(id, sender);
+            queue
+        });
+        for (id, next_offset) in [(1, 5), (1, 6), (2, 7), (1, 8)] {
+            state.deliver(id, Some(v1::FetchResponse { next_offset, ..Default::default() }));
+        }
+        assert_eq!(queues.each_mut().map(|it| it.try_recv().unwrap().next_offset), [5, 7]);
+        assert_eq!(queues.each_ref().map(mpsc::Receiver::is_closed), [true, false]);
+        assert_eq!(state.unsent, BTreeMap::from([(1, None)]));
+    }
 }

@@ -45,6 +45,8 @@ pub(crate) struct Node {
     calls: Named,
     produces: Named,
     fetches: Pool<Named>,
+    /// The shared stream has its own connection, because a node limits the fetches of each one.
+    shared_connection: Named,
     shared_fetches: Mutex<Weak<SharedStream>>,
     lacks_shared_fetches: AtomicBool,
     groups: Named,
@@ -72,12 +74,14 @@ impl Node {
             monitor: Arc::clone(&monitor),
         };
         let (calls, produces, groups, messages) = (named(), named(), named(), named());
+        let shared_connection = named();
         let (fetches, warned_at) = (Pool::new(named), Mutex::default());
         Self {
             address: Arc::clone(address),
             calls,
             produces,
             fetches,
+            shared_connection,
             shared_fetches: Mutex::default(),
             lacks_shared_fetches: AtomicBool::new(false),
             groups,
@@ -188,7 +192,7 @@ impl Node {
         if let Some(open) = shared.upgrade().filter(|it| !it.has_ended()) {
             return open;
         }
-        let new = SharedStream::open(env, self.fetches.reserve());
+        let new = SharedStream::open(env, self.shared_connection.clone());
         *shared = Arc::downgrade(&new);
         new
     }
