@@ -19,7 +19,6 @@ use amq_protocol::protocol::{AMQPClass, confirm};
 use amq_protocol::types::ShortString;
 use duramen_topology::{Change, Destination};
 use tokio::sync::mpsc;
-use tokio::time::timeout;
 
 use self::consumer::Consumer;
 use self::transaction::Transaction;
@@ -162,9 +161,7 @@ impl Channel {
                 batch.push(command);
             }
             if self.is_polling && id == format::ACK && batch.len() == 1 && self.next.is_none() {
-                self.next = timeout(limits::NEXT_GET_WAIT, commands.recv()).await.ok().flatten();
-                self.is_polling =
-                    self.next.as_ref().is_some_and(|it| method_id(&it.method) == format::GET);
+                self.wait_for_next_get(commands).await;
             }
             Box::pin(self.execute_batch(batch)).await?;
         }
@@ -211,9 +208,13 @@ impl Channel {
         let id = answers.last().map_or(format::ACK, |(_, id, _)| *id);
         let answers =
             answers.into_iter().map(|(earlier, _, it)| checked(it, earlier, stored)).collect();
-        let Err((_, failure)) = published else { return self.settle_and_get(answers, id).await };
-        self.deliveries.settle(answers).await.map_err(|failure| (failure, id))?;
-        Err((failure, format::PUBLISH))
+        match published {
+            Ok(_) => self.settle_and_get(answers, id).await,
+            Err((_, failure)) => {
+                self.deliveries.settle(answers).await.map_err(|failure| (failure, id))?;
+                Err((failure, format::PUBLISH))
+            }
+        }
     }
 
     async fn execute(&mut self, payload: &[u8]) -> Result<(), Failure> {

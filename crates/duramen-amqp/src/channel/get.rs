@@ -7,6 +7,8 @@ use duramen_broker::{Operation, ReceiveRequest};
 use duramen_queue::Outcome;
 use futures::FutureExt as _;
 use futures::future::join;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
 
 use super::consumer::Keeper;
 use super::{Channel, Failed};
@@ -18,9 +20,28 @@ use crate::limits;
 use crate::message::Message;
 use crate::node::client::Client;
 use crate::node::with_retries;
+use crate::reader::Command;
 use crate::settle::{Answer, Verdict};
 
 impl Channel {
+    /// Waits briefly for the command after the acknowledgement of a client that polls.
+    pub(super) async fn wait_for_next_get(&mut self, commands: &mut mpsc::Receiver<Command>) {
+        self.next = timeout(limits::NEXT_GET_WAIT, commands.recv()).await.unwrap_or(None);
+        self.is_polling = self.next_get().is_some();
+    }
+
+    /// Returns the next command if it is `basic.get`.
+    fn next_get(&self) -> Option<basic::Get> {
+        let next = self.next.as_ref()?;
+        if method_id(&next.method) != format::GET {
+            return None;
+        }
+        match decode_method(&next.method) {
+            Ok(AMQPClass::Basic(Basic::Get(get))) => Some(get),
+            _ => None,
+        }
+    }
+
     /// Records answers. If they only acknowledge and `basic.get` follows, executes it at the same time.
     pub(super) async fn settle_and_get(
         &mut self,
@@ -28,9 +49,8 @@ impl Channel {
         id: format::MethodId,
     ) -> Result<(), Failed> {
         let is_done = !answers.is_empty() && answers.iter().all(|it| it.verdict == Verdict::Done);
-        let next = self.next.as_ref().filter(|it| is_done && method_id(&it.method) == format::GET);
-        let Some(Ok(AMQPClass::Basic(Basic::Get(get)))) = next.map(|it| decode_method(&it.method))
-        else {
+        let get = if is_done { self.next_get() } else { None };
+        let Some(get) = get else {
             return self.deliveries.settle(answers).await.map_err(|failure| (failure, id));
         };
         let mut answered = Vec::new();
@@ -59,7 +79,7 @@ impl Channel {
     }
 
     /// Sends the next message of a queue, but not before `earlier` has succeeded. Returns `false` if there
-    /// is none.
+    /// is none, or if `earlier` takes long.
     pub(super) async fn get(
         &self,
         name: &str,
@@ -96,14 +116,21 @@ impl Channel {
             if taken.messages.is_empty() {
                 continue;
             }
-            if let Some(earlier) = earlier.take()
-                && let Err(failure) = earlier.await
-            {
-                let releases = taken.messages.into_iter().map(|it| (it.lease, Outcome::Release));
-                return node.settle(session, releases.collect()).await.and(Err(failure));
+            if let Some(earlier) = earlier.take() {
+                // Nothing renews the lease before the delivery.
+                let waited = timeout(limits::LEASE_RENEWAL, earlier).await;
+                if !matches!(waited, Ok(Ok(()))) {
+                    let leases = taken.messages.into_iter().map(|it| (it.lease, Outcome::Release));
+                    node.settle(session, leases.collect()).await?;
+                    return waited.unwrap_or(Ok(())).map(|()| false);
+                }
             }
-            // The count is only a hint.
-            let message_count = node.count_messages(session, queue).await.map_or(0, |it| it.ready);
+            // The count is only a hint, and a slow partition must not use up the lease.
+            let counting = timeout(limits::LEASE_RENEWAL, node.count_messages(session, queue));
+            let message_count = match counting.await {
+                Ok(Ok(counts)) => counts.ready,
+                Ok(Err(_)) | Err(_) => 0,
+            };
             let method = |message: &Message, delivery_tag, redelivered| {
                 let (exchange, routing_key) =
                     (short(&message.exchange), short(&message.routing_key));
