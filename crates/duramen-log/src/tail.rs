@@ -23,7 +23,7 @@ pub(crate) struct TailCache {
     /// share.
     fresh: u8,
     /// For how many more such calls a reader of records is expected.
-    is_read_for: u8,
+    reader_ages: u8,
 }
 
 impl TailCache {
@@ -34,7 +34,7 @@ impl TailCache {
             bytes_max,
             bytes_share: u64::MAX,
             fresh: 0,
-            is_read_for: 0,
+            reader_ages: 0,
         }
     }
 
@@ -58,7 +58,7 @@ impl TailCache {
 
     /// Called periodically. After two more calls, the newest frame may be evicted.
     pub(crate) fn age(&mut self, written_end: LogIndex) {
-        self.is_read_for = self.is_read_for.saturating_sub(1);
+        self.reader_ages = self.reader_ages.saturating_sub(1);
         if self.fresh > 0 {
             self.fresh -= 1;
             self.evict(written_end);
@@ -66,13 +66,13 @@ impl TailCache {
     }
 
     pub(crate) const fn note_reader(&mut self) {
-        self.is_read_for = TAIL_READER_AGES;
+        self.reader_ages = TAIL_READER_AGES;
     }
 
     /// Evicts the frames before an index unless a reader is expected. They must be in their files.
     /// A few small ones stay for a reader that has waited long.
     pub(crate) fn release(&mut self, end: LogIndex) {
-        while self.is_read_for == 0 && self.bytes > TAIL_BYTES_KEPT && self.evict_oldest(end) {}
+        while self.reader_ages == 0 && self.bytes > TAIL_BYTES_KEPT && self.evict_oldest(end) {}
     }
 
     /// Evicts the oldest frames until the cache has the right size. Keeps frames that are not in

@@ -43,6 +43,9 @@ use crate::segment_id::SegmentId;
 pub(crate) const FRAME_MAGIC: [u8; 4] = *b"DFRM";
 const VERSION: u8 = 1;
 const VERSION_COMPACTED: u8 = 2;
+
+/// Where the checksum of envelope and header is.
+const HEAD_CRC: std::ops::Range<usize> = 40..44;
 /// Frames start at multiples of this many bytes.
 pub(crate) const FRAME_ALIGN: u64 = 8;
 
@@ -169,8 +172,8 @@ pub(crate) fn encode_head(envelope: &Envelope, header: &FrameHeader) -> [u8; FRA
     let compacted_crc = header.compacted.map_or(0, |compacted| compacted.crc).to_le_bytes();
     out.put([0; 4]).put(compacted_crc).put(canonical);
     let mut head = out.finish();
-    let crc = head_crc(&head[..40], &head[44..]);
-    head[40..44].copy_from_slice(&crc.to_le_bytes());
+    let crc = head_crc(&head[..HEAD_CRC.start], &head[HEAD_CRC.end..]);
+    head[HEAD_CRC].copy_from_slice(&crc.to_le_bytes());
     head
 }
 
@@ -180,7 +183,9 @@ pub(crate) fn decode_head(bytes: &[u8]) -> Result<(Envelope, FrameHeader), Frame
     if !head.starts_with(&FRAME_MAGIC) {
         return Err(FrameFault::Magic);
     }
-    if head_crc(&head[..40], &head[44..]) != u32::from_le_bytes(field(head, 40)) {
+    if head_crc(&head[..HEAD_CRC.start], &head[HEAD_CRC.end..])
+        != u32::from_le_bytes(field(head, HEAD_CRC.start))
+    {
         return Err(FrameFault::HeaderChecksum);
     }
     let (generation, compacted) = match head[4] {

@@ -22,7 +22,7 @@ use openraft::raft::{
 
 use super::acknowledged::{Acknowledged, Asked};
 use super::append_stream::pipelined;
-use super::commits::{records_hold, with_entries};
+use super::commits::{routine_hold, with_entries};
 use super::link::Link;
 use super::links::Links;
 use crate::limits;
@@ -350,7 +350,7 @@ impl RaftNetworkV2<TypeConfig> for GroupNetwork {
             let input = match network.target.group {
                 GroupId::Metadata => input.boxed(),
                 GroupId::Partition(_) => {
-                    with_entries(input, move || records_hold(has_reads(), links.is_crowded()))
+                    with_entries(input, move || routine_hold(has_reads(), links.is_crowded()))
                         .boxed()
                 }
             };

@@ -18,7 +18,7 @@ type Request = AppendEntriesRequest<TypeConfig>;
 
 struct State<S, F> {
     input: S,
-    records_hold: F,
+    routine_hold: F,
     is_first: bool,
     /// A request without entries, and until when to hold it back.
     held: Option<(Request, Instant)>,
@@ -49,7 +49,7 @@ where
             }
             let hold = match self.urgent {
                 Some(_) => limits::COMMIT_HOLD,
-                None => (self.records_hold)(),
+                None => (self.routine_hold)(),
             };
             let until = held.map_or_else(|| Instant::now() + hold, |(_, at)| at);
             self.held = Some((request, until));
@@ -76,8 +76,8 @@ fn is_routine(entry: &Entry) -> bool {
         )
 }
 
-/// Returns how long the commit of records may be held back.
-pub(super) const fn records_hold(has_follower_reads: bool, is_crowded: bool) -> Duration {
+/// Returns how long the commit of routine entries may be held back.
+pub(super) const fn routine_hold(has_follower_reads: bool, is_crowded: bool) -> Duration {
     match (has_follower_reads, is_crowded) {
         (true, _) => limits::COMMIT_HOLD,
         (false, true) => limits::CROWDED_COMMIT_HOLD,
@@ -87,13 +87,13 @@ pub(super) const fn records_hold(has_follower_reads: bool, is_crowded: bool) -> 
 
 /// Delays requests without entries, and drops them if a later request contains the same
 /// information. The first request checks the follower's log and is never delayed.
-pub(super) fn with_entries<S, F>(input: S, records_hold: F) -> impl Stream<Item = Request> + Send
+pub(super) fn with_entries<S, F>(input: S, routine_hold: F) -> impl Stream<Item = Request> + Send
 where
     F: Fn() -> Duration + Send,
     S: Stream<Item = Request> + Send + Unpin,
 {
     let state =
-        State { input: input.fuse(), records_hold, is_first: true, held: None, urgent: None };
+        State { input: input.fuse(), routine_hold, is_first: true, held: None, urgent: None };
     futures::stream::unfold(state, |mut state| async move {
         let request = state.next().await?;
         Some((request, state))
@@ -143,7 +143,7 @@ mod tests {
         let requests = futures::stream::poll_fn(move |context| receiver.poll_recv(context));
         let mut lane = Lane {
             input,
-            output: with_entries(requests, move || records_hold(false, is_crowded)).boxed(),
+            output: with_entries(requests, move || routine_hold(false, is_crowded)).boxed(),
         };
         lane.input.try_send(request(&[], 0)).unwrap();
         assert_eq!(says(lane.now()), Some((0, 0)), "the first request is not delayed");
