@@ -1,6 +1,7 @@
 """Defines the workloads, which are the same for all systems."""
 
 from dataclasses import dataclass
+from typing import Any
 
 # A measurement counts as disturbed if other processes used at least this many cores. Smaller values
 # are the kernel's own work for the servers.
@@ -9,7 +10,7 @@ DISTURBED_CORES = 0.3
 LARGE_BATCH_BYTES = 1_000_000
 
 
-def taken(report):
+def taken(report: dict[str, Any]) -> float:
     """Returns the cores used by other processes, on this machine and its host."""
     return (report.get("other_cores") or 0) + (report.get("stolen_cores") or 0)
 
