@@ -12,7 +12,7 @@ mod compaction;
 mod compaction_load;
 mod damage;
 mod deployment;
-mod dev;
+pub(crate) mod dev;
 mod down;
 mod examples;
 mod exported;

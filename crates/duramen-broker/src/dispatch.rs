@@ -17,6 +17,7 @@ use crate::access::serving_node::ServingNode;
 use crate::features::Features;
 use crate::forward::format;
 use crate::groups::shard::ShardCopy;
+use crate::log::fetch::ReplicaReads;
 use crate::queues::shared::ReplicaQueues;
 use crate::tier::ReplicaTier;
 
@@ -74,21 +75,16 @@ impl NewReplica for Opening<'_> {
 
     fn attach(self: Box<Self>, group: &Arc<RaftGroup>) -> Attachments {
         let Dispatch { features, local } = self.dispatch;
-        let writes = features.log.write_queue(group);
-        let pace = Arc::clone(&writes.pace);
         let mut all: Vec<Box<dyn Any + Send + Sync>> = vec![
-            Box::new(writes),
+            Box::new(features.log.write_queue(group)),
+            Box::new(ReplicaReads::default()),
             Box::new(ReplicaQueues::default()),
             Box::new(ReplicaTier::default()),
         ];
         if let Some(copy) = self.shard {
-            all.push(Box::new(features.groups.start_shard(
-                local,
-                self.partition,
-                group,
-                copy,
-                pace,
-            )));
+            let pace = Arc::clone(&features.log.pace);
+            let shard = features.groups.start_shard(local, self.partition, group, copy, pace);
+            all.push(Box::new(shard));
         }
         all.into()
     }

@@ -423,6 +423,9 @@ impl Groups {
             _ => Vec::new(),
         };
         led.local.authorize_topics(caller, Operation::Read, topics)?;
+        if matches!(action, Action::Commit { .. }) {
+            led.shard.wait_for_round().await;
+        }
         led.shard.propose(led.term, group, action).await
     }
 

@@ -30,6 +30,7 @@ use crate::access::gate::Gate;
 use crate::cold::Cold;
 use crate::compute::ComputeSlots;
 use crate::limits;
+use crate::pace::Pace;
 
 /// Writes and reads the records of partitions.
 #[derive(Debug)]
@@ -44,6 +45,7 @@ pub struct Log {
     pub(crate) producer_ids: ProducerIds,
     /// How long acknowledged requests have taken.
     pub(crate) latencies: Arc<Latencies>,
+    pub(crate) pace: Arc<Pace>,
     disk_reads: DiskReads,
     reads_ahead: Arc<ReadsAhead>,
     idle_producers: IdleProducers,
@@ -53,6 +55,7 @@ pub struct Log {
 impl Log {
     pub(crate) fn new(gate: Arc<Gate>, cold: Cold, scale: Scale) -> Self {
         let slots = || ComputeSlots::new(gate.env.tasks.clone(), limits::OPENING_READS_MAX);
+        let pace = Arc::new(Pace::new(scale));
         Self {
             checks: Checks::new(gate.env.tasks.clone()),
             cold,
@@ -63,7 +66,8 @@ impl Log {
             disk_reads: DiskReads::new(gate.env.tasks.clone()),
             reads_ahead: Arc::default(),
             idle_producers: IdleProducers::default(),
-            writes: NodeWrites::new(scale),
+            writes: NodeWrites::new(Arc::clone(&pace)),
+            pace,
             gate,
         }
     }

@@ -97,7 +97,7 @@ impl Transactions {
                 shard.coordinate(&id, Action::Inquire(producer, number)).await?
             }
             TransactionCall::End(transaction, verdict) => {
-                participant::end(local, at, transaction, verdict).await?;
+                participant::end(&self.log.pace, local, at, transaction, verdict).await?;
                 Reply::Done
             }
             TransactionCall::Write(transaction, batches) => {

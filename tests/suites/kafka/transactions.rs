@@ -1,5 +1,7 @@
 //! Transactions, with requests in an order that no correct network and client would produce.
 
+mod rounds;
+
 use std::fmt::Debug;
 
 use duramen_client::{Offset, PartitionId};
@@ -118,17 +120,21 @@ impl Writer {
         assert_eq!(self.send(request).await, 0);
     }
 
-    async fn stage(&self, offset: i64) -> i16 {
+    fn stage_request(&self, offset: i64) -> TxnOffsetCommitRequest {
         let partition = TxnOffsetCommitRequestPartition::default().with_committed_offset(offset);
         let topic = TxnOffsetCommitRequestTopic::default()
             .with_name(text(TOPIC))
             .with_partitions(vec![partition]);
-        let request = TxnOffsetCommitRequest::default()
+        TxnOffsetCommitRequest::default()
             .with_transactional_id(text(self.name))
             .with_producer_id(self.id.into())
             .with_producer_epoch(self.epoch)
             .with_group_id(text("readers"))
-            .with_topics(vec![topic]);
+            .with_topics(vec![topic])
+    }
+
+    async fn stage(&self, offset: i64) -> i16 {
+        let request = self.stage_request(offset);
         let answer = call(&self.addresses, request, if self.renews { 5 } else { 3 }).await;
         answer.topics[0].partitions[0].error_code
     }
@@ -282,23 +288,6 @@ async fn transaction_cannot_include_the_topic_of_the_schema_registry() {
     assert_eq!(writer.send(forged).await, 42, "INVALID_REQUEST");
     let open = cluster.client().await.unwrap().admin().list_transactions().await.unwrap();
     assert!(open.is_empty(), "{open:?}");
-    cluster.passed();
-}
-
-/// They open it, store its record, store the verdict, and store the marker. A fifth follows only if
-/// the producer pauses before its next transaction.
-#[tokio::test]
-async fn transaction_waits_for_four_commits() {
-    let (cluster, at) = start(1).await;
-    let mut writer = Writer::new(&at, "one", true).await;
-    let commits = async || cluster.nodes[0].metric("duramen_commit_seconds_count").await.unwrap();
-    let before = commits().await.unwrap();
-    for _ in 0..20 {
-        writer.write("a").await;
-        assert_eq!(writer.end(true).await, 0);
-    }
-    let each = (commits().await.unwrap() - before) / 20.0;
-    assert!((4.0..5.5).contains(&each), "{each} commits");
     cluster.passed();
 }
 

@@ -1,4 +1,4 @@
-//! The commits with outputs that are under way in a shard.
+//! The work for a transactional id that only one call may do at a time, such as a commit with outputs.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;

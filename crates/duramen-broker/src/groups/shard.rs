@@ -301,8 +301,9 @@ impl Shard {
         *lock(&self.lead) = None;
     }
 
-    /// Lets the changes of clients share a round while the node is busy.
-    pub(super) async fn wait_for_round(&self) {
+    /// Lets frequent changes share a round while the node is busy. Other changes overtake them
+    /// meanwhile, so call this before any check that the command does not repeat.
+    pub(crate) async fn wait_for_round(&self) {
         self.pace.wait_for_round(&self.group).await;
     }
 
@@ -329,13 +330,9 @@ impl Shard {
         action: Action,
     ) -> Result<Outcome, BrokerError> {
         let change = Change::Group { group: group.clone(), action };
-        let committing = async {
-            self.wait_for_round().await;
-            self.submit(term, change).await?.outcome().await
-        };
         tokio::select! {
             biased;
-            outcome = committing => outcome,
+            outcome = async { self.submit(term, change).await?.outcome().await } => outcome,
             () = self.until_majority_lost() => Err(BrokerError::UnknownOutcome),
         }
     }

@@ -41,7 +41,6 @@ impl Shard {
     ) -> Result<Reply, BrokerError> {
         let term = self.term().ok_or(BrokerError::NoLeader)?;
         let committing = async {
-            self.wait_for_round().await;
             if let TransactionChange::Coordinate(id, action) = &change
                 && let Some(number) = self.unfinished.due(id)
                 && *action != Action::Finish(number)
@@ -65,6 +64,7 @@ impl Shard {
         id: &TransactionalId,
         action: Action,
     ) -> Result<Reply, BrokerError> {
+        self.wait_for_round().await;
         self.change_transaction(TransactionChange::Coordinate(id.clone(), action)).await
     }
 }

@@ -44,12 +44,12 @@ pub const FOLLOWER_READ_LAG: u64 = 4 * duramen_node::limits::PROMOTE_LAG_MAX;
 /// Fetches of a node that read the disk at a time: enough to keep an SSD busy with large reads.
 pub const DISK_READS_IN_PARALLEL: usize = 16;
 
-/// Bytes of a node's reads that wait for their fetch. They are not charged to a client.
-pub const READ_AHEAD_BYTES_MAX: u64 = 32 << 20;
-
 /// A fetch reads its partitions from the disk at the same time, up to this size: what a connection
 /// may hold of responses.
 pub const FETCH_PARALLEL_BYTES: u64 = 8 << 20;
+
+/// Bytes of a node's reads that wait for their fetch. They are not charged to a client.
+pub const READ_AHEAD_BYTES_MAX: u64 = 32 << 20;
 
 /// How long such a read waits. A slower client would hardly gain from it.
 pub const READ_AHEAD_KEPT: Duration = Duration::from_millis(100);

@@ -26,6 +26,7 @@ use futures::future::OptionFuture;
 use tokio::time::Instant;
 
 pub(super) use self::ahead::ReadsAhead;
+pub(crate) use self::ahead::ReplicaReads;
 use self::ahead::Wanted;
 pub(super) use self::disk::DiskReads;
 use self::rack::Role;
@@ -248,7 +249,7 @@ impl Reader {
         let read = read.map_err(|error| self.storage(&error))?;
         let bytes = read.batches.iter().map(Bytes::len).sum::<usize>();
         let is_large = bytes as u64 > wanted.counted_bytes();
-        WriteQueue::of(&self.handle).has_large_entries.store(is_large, Ordering::Relaxed);
+        self.replica_reads().has_large_entries.store(is_large, Ordering::Relaxed);
         // An entry above the limit is cut, so the next fetch would start within it.
         if let Some(ahead) = &self.ahead
             && bytes >= limits::READ_AHEAD_AFTER_BYTES

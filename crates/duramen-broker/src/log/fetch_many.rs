@@ -176,9 +176,12 @@ impl<'a> Cursor<'a> {
 
 /// Lets the partitions that need the disk read it at the same time.
 fn start_reads(cursors: &[Cursor<'_>], bytes_max: u64) {
+    if cursors.len() == 1 {
+        return;
+    }
     let mut left = bytes_max.min(limits::FETCH_PARALLEL_BYTES);
     for Cursor { reader, offset, bytes_left, .. } in cursors {
-        if cursors.len() == 1 || *bytes_left > left {
+        if *bytes_left > left {
             return;
         }
         if reader.start_read(*offset, *bytes_left) {

@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use duramen_env::{Env, Scale, TaskHandle, Tasks};
+use duramen_env::{Env, TaskHandle, Tasks};
 use duramen_log::LogMemory;
 use duramen_node::OpenReplica;
 use duramen_raft::{BatchId, BatchSummary, RaftGroup};
@@ -52,8 +52,8 @@ pub(crate) struct NodeWrites {
 }
 
 impl NodeWrites {
-    pub(crate) fn new(scale: Scale) -> Self {
-        Self { bytes: Arc::default(), pace: Arc::new(Pace::new(scale)) }
+    pub(crate) fn new(pace: Arc<Pace>) -> Self {
+        Self { bytes: Arc::default(), pace }
     }
 }
 
@@ -121,10 +121,8 @@ pub(crate) struct WriteQueue {
     actor: OnceLock<(mpsc::Sender<ProduceItem>, TaskHandle<()>)>,
     tasks: Tasks,
     bytes: Arc<QueuedBytes>,
-    pub(crate) pace: Arc<Pace>,
+    pace: Arc<Pace>,
     pub(crate) traffic: TrafficCounters,
-    /// Whether the last read has found an entry that is too large to be read ahead.
-    pub(crate) has_large_entries: AtomicBool,
     /// Whether a queue that reads the partition rejects producers.
     pub(crate) is_queue_full: Arc<AtomicBool>,
 }
@@ -143,7 +141,6 @@ impl WriteQueue {
         let memory = group.log_memory();
         Self {
             group,
-            has_large_entries: AtomicBool::new(false),
             is_queue_full: Arc::default(),
             actor: OnceLock::new(),
             tasks: env.tasks.clone(),

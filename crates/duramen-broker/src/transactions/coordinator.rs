@@ -129,7 +129,7 @@ impl Transactions {
         let spare = if is_last { Some(self.log.producer_ids.next(local).await?) } else { None };
         let reply = shard.coordinate(&id, Action::End { producer, verdict, renews, spare }).await?;
         // The sweep continues if this fails.
-        drop(timeout(limits::LEADER_WAIT, self.conclude(local, &shard, &id)).await);
+        drop(timeout(limits::LEADER_WAIT, self.finish_later(local, &shard, &id)).await);
         producer_in(&reply)
     }
 
@@ -158,7 +158,7 @@ impl Transactions {
     }
 
     /// Like [`Self::finish`], for a client, which need not wait for that record.
-    pub(super) async fn conclude(
+    pub(super) async fn finish_later(
         &self,
         local: &Arc<ServingNode>,
         shard: &Arc<Shard>,
@@ -218,10 +218,12 @@ impl Transactions {
         if !(*may_add && verified == Err(TransactionError::NotOpen)) {
             return Ok(verified?);
         }
-        // The previous coordinator may not have finished the last transaction. If this takes long, the
-        // producer is told to try again.
-        let concluding = Box::pin(self.conclude(self.gate.local()?, shard, id));
-        drop(timeout(limits::TRANSACTION_SWEEP_INTERVAL, concluding).await);
+        // The previous coordinator may not have finished the last transaction. One call does that for
+        // all partitions of a request. The producer is told to try again for those that come too early.
+        if let Some(_claim) = shard.claims.claim(id) {
+            let finishing = Box::pin(self.finish_later(self.gate.local()?, shard, id));
+            drop(timeout(limits::TRANSACTION_SWEEP_INTERVAL, finishing).await);
+        }
         match shard.coordinate(id, Action::Add { producer: *producer, participants }).await? {
             Reply::Open(transaction) => Ok(transaction),
             _ => Err(BrokerError::UnexpectedAnswer),

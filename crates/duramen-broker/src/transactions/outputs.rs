@@ -146,6 +146,7 @@ impl Commit<'_> {
         }
         let transaction = if outputs.is_empty() { None } else { Some(self.append(outputs).await?) };
         let change = TransactionChange::Advance(Box::new(advance), transaction);
+        self.shard.wait_for_round().await;
         Ok(self.shard.change_transaction(change).await? != Reply::Done)
     }
 
@@ -193,7 +194,7 @@ impl Commit<'_> {
                 Err(error) => return Err(error),
             }
         }
-        self.transactions.conclude(self.local, self.shard, self.id).await
+        self.transactions.finish_later(self.local, self.shard, self.id).await
     }
 }
 

@@ -6,8 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use duramen_boxed::boxed;
 use duramen_group::TransactionChange;
-use duramen_node::OpenReplica;
-use duramen_raft::Proposal;
+use duramen_raft::{Proposal, RaftGroup};
 use duramen_transaction::{Reply, Step, Transaction, Verdict};
 use duramen_types::{FeatureLevel, TopicPartition};
 
@@ -20,8 +19,8 @@ use crate::forward::values::{Membership, TransactionCall};
 use crate::groups::shard::Shard;
 use crate::limits;
 use crate::log::fetch::PartitionName;
-use crate::log::partition::WriteQueue;
 use crate::log::produce::{Joined, Source};
+use crate::pace::Pace;
 
 impl Transactions {
     /// Lets a partition that this node leads take part in a producer's transaction. It begins there
@@ -93,6 +92,7 @@ impl Transactions {
 /// Stores a verdict in a partition or shard that this node leads. A full disk does not prevent this,
 /// because readers wait for it.
 pub(super) async fn end(
+    pace: &Pace,
     local: &ServingNode,
     id: TopicPartition,
     transaction: Transaction,
@@ -101,20 +101,20 @@ pub(super) async fn end(
     let handle = local.led(&local.find("", id.topic, id.partition)?)?;
     match Shard::of(&handle) {
         Some(shard) => {
+            shard.wait_for_round().await;
             shard.change_transaction(TransactionChange::End(transaction, verdict)).await.map(drop)
         }
-        None => commit(&handle, Step::End(transaction, verdict)).await,
+        None => commit(pace, &handle.group, Step::End(transaction, verdict)).await,
     }
 }
 
-async fn commit(replica: &OpenReplica, step: Step) -> Result<(), BrokerError> {
-    let group = &replica.group;
+async fn commit(pace: &Pace, group: &RaftGroup, step: Step) -> Result<(), BrokerError> {
     let term = group.serving_term().ok_or(BrokerError::NoLeader)?;
     if group.is_disk_behind() {
         return Err(BrokerError::Overloaded);
     }
     let committing = async {
-        WriteQueue::of(replica).pace.wait_for_round(group).await;
+        pace.wait_for_round(group).await;
         group.wait_for_write_lease().await;
         group.propose(Proposal::Transaction(Box::new(step)), term).await?.outcome().await
     };

@@ -61,7 +61,9 @@ impl Transactions {
             .ask(local, &transaction.id, TransactionCall::Inquire(transaction.clone()))
             .await?
         {
-            Reply::Decided(verdict) => participant::end(local, at, transaction, verdict).await,
+            Reply::Decided(verdict) => {
+                participant::end(&self.log.pace, local, at, transaction, verdict).await
+            }
             _ => Ok(()),
         }
     }

@@ -104,11 +104,10 @@ impl<'a> Storing<'a> {
             let mut queued = Vec::with_capacity(partition_data.len());
             for PartitionProduceData { index, records } in partition_data {
                 consume_budget().await;
-                let outcome = match (self.refused, joined.next()) {
+                let outcome = match (self.refused, joined.next().unwrap_or(Ok(None))) {
                     (Some((code, reason)), _) => Err(Failure::Other(code, reason)),
-                    (None, Some(Err(error))) => Err(Failure::Broker(error)),
-                    (None, joined) => {
-                        let transaction = joined.and_then(Result::ok).flatten();
+                    (None, Err(error)) => Err(Failure::Broker(error)),
+                    (None, Ok(transaction)) => {
                         queue(context, (&name, topic_id, index), (records, transaction), times)
                             .await
                     }

@@ -165,6 +165,7 @@ impl Groups {
             Operation::Read,
             offsets.iter().map(|it| it.partition.topic),
         )?;
+        shard.wait_for_round().await;
         let committer = shard.committer(term, group, sender)?;
         match shard.propose(term, group, Action::Commit { committer, offsets }).await? {
             Outcome::Committed { refused } => Ok(refused),
@@ -276,6 +277,8 @@ impl Groups {
 
 impl Shard {
     /// Identifies the Kafka client that commits offsets.
+    /// Propose the command without a pause. The log does not know that a static member was replaced,
+    /// so only its order puts the commit before the first read of the next member.
     pub(crate) fn committer(
         &self,
         term: Term,

@@ -3,7 +3,7 @@
 //! Kafka's clients send one fetch at a time, so they would wait for every read and its checksums.
 //! Committed records do not change, and the fetch that takes them does all other checks itself.
 
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use duramen_env::Tasks;
@@ -16,7 +16,6 @@ use tokio::sync::oneshot;
 use super::{Isolation, Reader};
 use crate::forward::values::Fetched;
 use crate::limits;
-use crate::log::partition::WriteQueue;
 
 /// What a fetch reads of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,6 +31,13 @@ impl Wanted {
     pub(super) fn counted_bytes(&self) -> u64 {
         self.bytes_max.max(limits::ENTRY_BYTES as u64)
     }
+}
+
+/// What the reads of a replica have learned.
+#[derive(Debug, Default)]
+pub(crate) struct ReplicaReads {
+    /// Whether the last read has found an entry that is too large to be read ahead.
+    pub(super) has_large_entries: AtomicBool,
 }
 
 /// The reads of a node that no fetch has taken yet.
@@ -52,7 +58,8 @@ impl ReadsAhead {
         if is_started || bytes + wanted.counted_bytes() > limits::READ_AHEAD_BYTES_MAX {
             return;
         }
-        let ((done, result), this) = (oneshot::channel(), Arc::clone(self));
+        let (done, result) = oneshot::channel();
+        let this = Arc::clone(self);
         reads.push((wanted, result));
         let reading = async move {
             let fits = |it: &FetchedBatches| {
@@ -73,13 +80,17 @@ impl ReadsAhead {
 }
 
 impl Reader {
+    pub(super) fn replica_reads(&self) -> &ReplicaReads {
+        self.handle.attached().expect("every replica is opened with the state of its reads")
+    }
+
     /// Starts a read from the disk that the fetch will need soon. Returns whether there is one.
     pub(in crate::log) fn start_read(&self, offset: Offset, bytes_max: u64) -> bool {
         let Some(ahead) = &self.ahead else { return false };
         let now = self.progress();
         if !(now.local_start_offset..self.end(&now)).contains(&offset)
             || self.group().is_offset_cached(offset)
-            || WriteQueue::of(&self.handle).has_large_entries.load(Ordering::Relaxed)
+            || self.replica_reads().has_large_entries.load(Ordering::Relaxed)
             || self.nearer_kafka_node().is_some()
         {
             return false;
@@ -108,11 +119,9 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn reads_ahead_are_limited_in_number_and_age() {
-        let (reads, most) = (
-            Arc::<ReadsAhead>::default(),
-            limits::READ_AHEAD_BYTES_MAX / limits::ENTRY_BYTES as u64,
-        );
+    async fn reads_ahead_are_limited_in_bytes_and_age() {
+        let reads = Arc::<ReadsAhead>::default();
+        let most = limits::READ_AHEAD_BYTES_MAX / limits::ENTRY_BYTES as u64;
         let partition = TopicPartition { topic: TopicId::NIL, partition: PartitionId::new(0) };
         let at = |offset| Wanted {
             partition,

@@ -242,8 +242,8 @@ impl Actor {
         let proposal = Proposal::Batches(Batches { payload, summaries, records, max_timestamp });
         let (term, number) = (self.term, self.next_number);
         self.next_number += 1;
-        let begun = items.iter_mut().filter_map(|item| item.begins.take()).map(|it| *it).collect();
-        match self.propose_after(begun, proposal).await {
+        let to_begin = items.iter_mut().filter_map(|item| item.begins.take().map(|it| *it));
+        match self.propose_after(to_begin.collect(), proposal).await {
             Ok(proposed) => {
                 let permit = self.pace.count_entry();
                 self.in_flight.push(Box::pin(await_commit(number, term, items, proposed, permit)));
@@ -258,10 +258,15 @@ impl Actor {
     /// if a transaction has not begun.
     async fn propose_after(
         &mut self,
-        begun: Vec<Transaction>,
+        mut to_begin: Vec<Transaction>,
         batches: Proposal,
     ) -> Result<Proposed, ProposeError> {
-        for transaction in begun {
+        // Each request that was queued before the first of them was appended asks for this.
+        to_begin.dedup();
+        self.group.with_transactions(|all| {
+            to_begin.retain(|it| all.open_of(it.producer.id) != Some(it));
+        });
+        for transaction in to_begin {
             let begin = Proposal::Transaction(Box::new(Step::Begin(transaction)));
             drop(self.group.propose(begin, self.term).await?);
         }
