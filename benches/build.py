@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures the README's two commands in a fresh clone of the last commit, and prints the table of the performance page.
+"""Measures the README's two commands in a fresh clone of the last commit, and prints the table of docs/operate/costs.md.
 
 The clone's target/cargo-timings then has the time of each crate.
 """
