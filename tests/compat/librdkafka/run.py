@@ -63,7 +63,8 @@ def librdkafka_cases(protocol):
     """Returns the tests that need a broker. The runner selects tests by number and scenario."""
     table = (build.C / "tests/test.c").read_text().split("struct test tests[] =")[1]
     entries = table.split("{NULL}")[0].split("_TEST(")[1:]
-    entries = [it for it in entries if not re.search("TEST_F_(LOCAL|MANUAL)", it)]
+    # Tests named "_mock" talk only to librdkafka's own mock, but not all of them are marked as local.
+    entries = [it for it in entries if not re.search("TEST_F_(LOCAL|MANUAL)|_mock,", it)]
     for number, creates in sorted({(it[:4], "noautocreate" not in it) for it in entries}):
         options = ["--default-partitions=4"] + ([] if creates else ["--no-auto-create-topics"])
         options += ["--group-initial-delay-ms=3000"] if number in DELAYED else []
