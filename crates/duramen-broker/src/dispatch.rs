@@ -82,9 +82,7 @@ impl NewReplica for Opening<'_> {
             Box::new(ReplicaTier::default()),
         ];
         if let Some(copy) = self.shard {
-            let pace = Arc::clone(&features.log.pace);
-            let shard = features.groups.start_shard(local, self.partition, group, copy, pace);
-            all.push(Box::new(shard));
+            all.push(Box::new(features.groups.start_shard(local, self.partition, group, copy)));
         }
         all.into()
     }

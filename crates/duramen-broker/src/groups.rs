@@ -42,7 +42,6 @@ use crate::access::serving_node::ServingNode;
 use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::options::GroupOptions;
-use crate::pace::Pace;
 
 pub use self::classic::calls::ClassicDescription;
 pub use self::consumer::{ConsumerAnswer, ConsumerDescription, ConsumerHeartbeat, ConsumerState};
@@ -129,9 +128,8 @@ impl Groups {
         id: PartitionId,
         group: &Arc<RaftGroup>,
         copy: Arc<ShardCopy>,
-        pace: Arc<Pace>,
     ) -> ShardHandle {
-        let shard = Shard::new(local, &self.options, id, Arc::clone(group), copy, pace);
+        let shard = Shard::new(local, &self.options, id, Arc::clone(group), copy);
         ShardHandle::start(shard, self.options.assignor)
     }
 
@@ -423,9 +421,6 @@ impl Groups {
             _ => Vec::new(),
         };
         led.local.authorize_topics(caller, Operation::Read, topics)?;
-        if matches!(action, Action::Commit { .. }) {
-            led.shard.wait_for_round().await;
-        }
         led.shard.propose(led.term, group, action).await
     }
 

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::limits;
 
-/// Shared by all partitions and shards of a node.
+/// Shared by all partitions of a node.
 #[derive(Debug)]
 pub(crate) struct Pace {
     /// An entry in flight holds a permit if it could get one.

@@ -28,7 +28,6 @@ use super::unfinished::Unfinished;
 use crate::compute::ComputeSlots;
 use crate::error::BrokerError;
 use crate::options::GroupOptions;
-use crate::pace::Pace;
 use crate::{limits, metrics};
 
 /// The applied state of a shard.
@@ -202,7 +201,6 @@ pub(crate) struct Shard {
     pub(super) classic_wake: Notify,
     pub(crate) claims: Claims,
     pub(crate) unfinished: Unfinished,
-    pace: Arc<Pace>,
 }
 
 impl std::fmt::Debug for Shard {
@@ -233,7 +231,6 @@ impl Shard {
         id: PartitionId,
         group: Arc<RaftGroup>,
         copy: Arc<ShardCopy>,
-        pace: Arc<Pace>,
     ) -> Self {
         Self {
             id,
@@ -249,7 +246,6 @@ impl Shard {
             classic_wake: Notify::new(),
             claims: Claims::default(),
             unfinished: Unfinished::default(),
-            pace,
         }
     }
 
@@ -299,12 +295,6 @@ impl Shard {
     pub(super) fn give_up_lead(&self) {
         self.copy.gather(false);
         *lock(&self.lead) = None;
-    }
-
-    /// Lets frequent changes share a round while the node is busy. Other changes overtake them
-    /// meanwhile, so call this before any check that the command does not repeat.
-    pub(crate) async fn wait_for_round(&self) {
-        self.pace.wait_for_round(&self.group).await;
     }
 
     /// Proposes a change. The changes of one caller are proposed in order. Fails if the shard has

@@ -64,7 +64,6 @@ impl Shard {
         id: &TransactionalId,
         action: Action,
     ) -> Result<Reply, BrokerError> {
-        self.wait_for_round().await;
         self.change_transaction(TransactionChange::Coordinate(id.clone(), action)).await
     }
 }

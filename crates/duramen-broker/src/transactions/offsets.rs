@@ -39,7 +39,6 @@ impl Transactions {
             offsets.iter().map(|it| it.partition.topic),
         )?;
         let transaction = self.join(&local, membership, shard_of(&local, group.as_str())?).await?;
-        shard.wait_for_round().await;
         let committer = match sender {
             (None, None, ..0) => None,
             _ => Some(shard.committer(term, group, sender)?),

@@ -146,7 +146,6 @@ impl Commit<'_> {
         }
         let transaction = if outputs.is_empty() { None } else { Some(self.append(outputs).await?) };
         let change = TransactionChange::Advance(Box::new(advance), transaction);
-        self.shard.wait_for_round().await;
         Ok(self.shard.change_transaction(change).await? != Reply::Done)
     }
 

@@ -101,7 +101,6 @@ pub(super) async fn end(
     let handle = local.led(&local.find("", id.topic, id.partition)?)?;
     match Shard::of(&handle) {
         Some(shard) => {
-            shard.wait_for_round().await;
             shard.change_transaction(TransactionChange::End(transaction, verdict)).await.map(drop)
         }
         None => commit(pace, &handle.group, Step::End(transaction, verdict)).await,

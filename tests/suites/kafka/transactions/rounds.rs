@@ -1,4 +1,4 @@
-//! How many commits a transaction takes, and what may happen while it waits to share one.
+//! How many commits a transaction takes, and what may happen between them.
 
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;

@@ -165,7 +165,6 @@ impl Groups {
             Operation::Read,
             offsets.iter().map(|it| it.partition.topic),
         )?;
-        shard.wait_for_round().await;
         let committer = shard.committer(term, group, sender)?;
         match shard.propose(term, group, Action::Commit { committer, offsets }).await? {
             Outcome::Committed { refused } => Ok(refused),
