@@ -349,13 +349,14 @@ def test_ctrl_c_interrupts_a_wait(cluster, empty, wait):
     script = f"""if True:
         import duramen, signal, sys, threading
         def report():
-            while sys._current_frames()[threading.main_thread().ident].f_code.co_name != "wait": pass
+            while sys._current_frames()[threading.main_thread().ident].f_code is not duramen._wait.wait.__code__: pass
             print("waiting", flush=True)
         signal.signal(signal.SIGINT, signal.default_int_handler)
         client, topic = duramen.connect(), {empty!r}
         client.admin.create_queue(topic, topic)
         consumer, pipeline, worker, producer = client.consumer(topic), client.pipeline(topic, topic), client.worker(topic), client.producer(topic, linger=100)
-        threading.Thread(target=report).start()
+        reporter = threading.Thread(target=report)
+        reporter.start()
         {wait}"""
     with running(cluster, "-c", script) as process:
         assert process.stdout.readline() == "waiting\n"
