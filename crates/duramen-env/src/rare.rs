@@ -25,6 +25,8 @@ branches! {
     NodeIsCrowded,
     /// A small entry waits because many are in flight.
     NodeIsBusy,
+    /// Another thread writes the journal's next batch.
+    JournalIsHandedOver,
     /// An election waits for others to end.
     ElectionWaits,
     /// Periodic work visits only some of the replicas.

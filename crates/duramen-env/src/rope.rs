@@ -56,6 +56,33 @@ impl Rope {
     }
 }
 
+impl Buf for Rope {
+    fn remaining(&self) -> usize {
+        self.len()
+    }
+
+    fn chunk(&self) -> &[u8] {
+        match self.pieces.front() {
+            Some(piece) => piece,
+            None => &self.tail,
+        }
+    }
+
+    fn advance(&mut self, mut count: usize) {
+        while let Some(piece) = self.pieces.front_mut() {
+            let passed = count.min(piece.len());
+            piece.advance(passed);
+            self.bytes -= passed;
+            count -= passed;
+            if !piece.is_empty() {
+                return;
+            }
+            self.pieces.pop_front();
+        }
+        self.tail.advance(count);
+    }
+}
+
 #[expect(unsafe_code, reason = "implementing this trait requires `unsafe`")]
 // SAFETY: all memory access goes through `BytesMut`, which upholds the trait's contract.
 unsafe impl BufMut for Rope {
@@ -114,6 +141,24 @@ mod tests {
         assert_eq!(&rope.pop().unwrap()[..], b"after\0\0\0\x02");
         assert!(rope.is_empty());
         assert_eq!(rope.pop(), None);
+    }
+
+    #[test]
+    fn reader_gets_all_pieces_in_steps_of_any_size() {
+        let whole: Vec<u8> = (0..=250).cycle().take(2 * UNCOPIED_BYTES_MIN + 20).collect();
+        for step in [1, 10, 491, UNCOPIED_BYTES_MIN, whole.len()] {
+            let mut rope = Rope::default();
+            let mut parts = Bytes::from(whole.clone());
+            for len in [10, UNCOPIED_BYTES_MIN, UNCOPIED_BYTES_MIN, 10] {
+                rope.put(parts.split_to(len));
+            }
+            for expected in whole.chunks(step) {
+                let mut read = vec![0; expected.len()];
+                rope.copy_to_slice(&mut read);
+                assert_eq!(read, expected);
+            }
+            assert!(rope.is_empty());
+        }
     }
 
     #[test]

@@ -20,7 +20,7 @@ use duramen_env::panics::lock;
 use duramen_env::{Disk, DiskFile, OpenMode};
 use duramen_types::{ClusterId, NodeId, ReplicaId};
 
-pub use self::batch::{Added, Batch};
+pub use self::batch::{Added, Batch, Committed};
 use self::claims::Claims;
 pub use self::content::JournalContent;
 pub use self::error::JournalError;
@@ -110,7 +110,7 @@ impl Journal {
             Ring::open(disk.as_ref(), &path, head, found.end, found.torn).map_err(io("open"))?;
         if let Some((batch, records)) = &found.unproven {
             // It may come from the page cache of a process whose sync has failed.
-            ring.put(batch, records).map_err(io("rewrite"))?;
+            ring.put(batch, records.as_slice()).map_err(io("rewrite"))?;
         }
         let hint = disk.open(&dir.join(Self::HINT_FILE), OpenMode::OpenOrCreate);
         let mut logs = found.logs;

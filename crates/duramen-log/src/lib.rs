@@ -61,7 +61,7 @@ mod window;
 
 pub use error::{FrameFault, LogError, OpenError};
 pub use frame::{Frame, FrameHeader, FrameKind, NewFrame, PayloadSum};
-pub use journal::{Added, Batch, Journal, JournalContent, JournalError, JournalOwner};
+pub use journal::{Added, Batch, Committed, Journal, JournalContent, JournalError, JournalOwner};
 pub use limits::{CANONICAL_HEADER_BYTES, FRAME_OVERHEAD_BYTES, JOURNAL_BYTES, STATE_BYTES_MAX};
 pub use log::{Fate, Import, Log, Rewrite, Run, Runs};
 pub use memory::{Counted, LogMemory, LogMemoryLimits, Share};

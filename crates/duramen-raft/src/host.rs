@@ -158,6 +158,7 @@ impl RaftHost {
             owner,
             hard_state: Arc::clone(&hard_state),
             level: level.clone(),
+            scale,
             times: Arc::clone(&sync_times),
             watch: Arc::clone(&sync_watch),
         };

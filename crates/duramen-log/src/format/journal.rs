@@ -11,7 +11,7 @@
 
 use std::ops::Range;
 
-use bytes::Bytes;
+use bytes::{Buf, BufMut, Bytes};
 use duramen_env::DIRECT_BYTES;
 use duramen_types::{ClusterId, LogIndex, NodeId, ReplicaId};
 
@@ -130,8 +130,13 @@ pub(crate) fn decode_hint(bytes: &[u8]) -> Option<Hint> {
     is_valid.then_some(Hint { owner, start, end })
 }
 
-/// Encodes the sector at a place in a batch. The body has at most [`BODY_BYTES`].
-pub(crate) fn put_sector(sector: &mut Sector, batch: &BatchHead, place: u16, body: &[u8]) {
+/// Encodes the sector at a place in a batch. It takes up to [`BODY_BYTES`] of the records.
+pub(crate) fn put_sector(
+    sector: &mut Sector,
+    batch: &BatchHead,
+    place: u16,
+    mut records: impl Buf,
+) {
     let number = batch.first + u64::from(place);
     // No ring is that long.
     let distance = u32::try_from(number - batch.start).unwrap_or(u32::MAX);
@@ -142,8 +147,8 @@ pub(crate) fn put_sector(sector: &mut Sector, batch: &BatchHead, place: u16, bod
         .put(batch.sectors.to_le_bytes())
         .put([u8::from(batch.is_void)]);
     sector[..BODY.start].copy_from_slice(&out.finish());
-    let (used, rest) = sector[BODY].split_at_mut(body.len());
-    used.copy_from_slice(body);
+    let (used, rest) = sector[BODY].split_at_mut(records.remaining().min(BODY_BYTES));
+    records.copy_to_slice(used);
     rest.fill(0);
     seal(sector);
 }
@@ -171,14 +176,14 @@ pub(crate) fn record_bytes(frame: &Frame) -> usize {
     FRAME_OVERHEAD_BYTES + frame.payload.len()
 }
 
-pub(crate) fn put_record(out: &mut Vec<u8>, record: &Record) {
+pub(crate) fn put_record(out: &mut impl BufMut, record: &Record) {
     let envelope = Envelope {
         segment: SegmentId(u128::from(record.replica.get()).to_le_bytes()),
         generation: record.generation,
         durable_end: record.synced_end,
     };
-    out.extend_from_slice(&frame::encode_head(&envelope, &record.frame.header));
-    out.extend_from_slice(&record.frame.payload);
+    out.put_slice(&frame::encode_head(&envelope, &record.frame.header));
+    out.put(record.frame.payload.clone());
 }
 
 /// Decodes the records in the joined bodies of a batch.

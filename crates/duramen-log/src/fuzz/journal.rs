@@ -43,7 +43,7 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
         let batch = BatchHead { start: 0, first, sectors: 8, is_void: false };
         for place in 0..8 {
             let mut sector = [0; ATOMIC_BYTES];
-            journal::put_sector(&mut sector, &batch, place, &std::mem::take(&mut body));
+            journal::put_sector(&mut sector, &batch, place, std::mem::take(&mut body).as_slice());
             bytes.extend(sector);
         }
     }

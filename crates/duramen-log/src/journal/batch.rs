@@ -3,6 +3,8 @@
 use std::ops::Range;
 use std::sync::{Arc, MutexGuard};
 
+use bytes::Buf as _;
+use duramen_env::Rope;
 use duramen_env::panics::lock;
 use duramen_types::LogIndex;
 
@@ -34,9 +36,28 @@ pub struct Batch<'a> {
     ring: MutexGuard<'a, Ring>,
     /// The first sector that is needed.
     start: u64,
-    records: Vec<u8>,
-    /// Each log, with the generation and the indexes of the frames that were taken.
-    taken: Vec<(Arc<Log>, u64, Range<LogIndex>)>,
+    records: Rope,
+    taken: Vec<Taken>,
+}
+
+/// A log, with the generation and the indexes of the frames that a batch has taken.
+type Taken = (Arc<Log>, u64, Range<LogIndex>);
+
+/// A durable batch. When it is dropped, its frames get memory of their own. The next batch need not
+/// wait for that.
+#[derive(Debug)]
+pub struct Committed {
+    taken: Vec<Taken>,
+    /// Whether [`Journal::due`] may have logs now.
+    pub has_due: bool,
+}
+
+impl Drop for Committed {
+    fn drop(&mut self) {
+        for (log, _, indexes) in &self.taken {
+            log.detach_payloads(indexes);
+        }
+    }
 }
 
 impl<'a> Batch<'a> {
@@ -74,8 +95,8 @@ impl<'a> Batch<'a> {
     }
 
     fn write(&mut self) -> Result<(), LogError> {
-        let written = self.ring.append(self.start, &self.records);
-        self.records.clear();
+        let written = self.ring.append(self.start, &mut self.records);
+        self.records.advance(self.records.len());
         lock(&self.journal.claims).set_end(self.ring.end());
         written
     }
@@ -107,25 +128,27 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Writes and syncs the frames. Returns whether [`Journal::due`] may have logs now.
+    /// Writes and syncs the frames.
     ///
     /// # Errors
     /// After [`LogError::Full`] and [`LogError::Closed`], the logs must be synced instead. Any other
     /// error poisons the journal.
-    pub fn commit(mut self) -> Result<bool, LogError> {
+    pub fn commit(mut self) -> Result<Committed, LogError> {
         if !self.records.is_empty() {
             self.write()?;
         }
-        for (log, generation, indexes) in self.taken.drain(..) {
-            log.batch_committed(generation, indexes.end);
+        let taken = std::mem::take(&mut self.taken);
+        for (log, generation, indexes) in &taken {
+            log.batch_committed(*generation, indexes.end);
         }
-        Ok(lock(&self.journal.claims).has_due(self.half()))
+        let has_due = lock(&self.journal.claims).has_due(self.half());
+        Ok(Committed { taken, has_due })
     }
 }
 
 impl Drop for Batch<'_> {
     fn drop(&mut self) {
-        self.records.clear();
+        self.records.advance(self.records.len());
         self.ring.records = std::mem::take(&mut self.records);
         for (log, _, indexes) in &self.taken {
             log.batch_aborted(indexes.start);

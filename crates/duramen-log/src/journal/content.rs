@@ -15,6 +15,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use bytes::BufMut;
 use duramen_env::{Disk, DiskFile, OpenMode};
 use duramen_types::{LogIndex, ReplicaId};
 
@@ -89,7 +90,7 @@ impl LogFrames {
         self.frames().map(record_bytes).sum()
     }
 
-    pub(super) fn put_records(&self, replica: ReplicaId, out: &mut Vec<u8>) {
+    pub(super) fn put_records(&self, replica: ReplicaId, out: &mut impl BufMut) {
         let Self { generation, synced_end, .. } = *self;
         for frame in self.frames().cloned() {
             put_record(out, &Record { replica, generation, synced_end, frame });

@@ -4,8 +4,9 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use bytes::Buf;
 use duramen_env::planted::{Planted, is_planted};
-use duramen_env::{DIRECT_BYTES, Disk, DiskFile, OpenMode};
+use duramen_env::{DIRECT_BYTES, Disk, DiskFile, OpenMode, Rope};
 
 use crate::error::{LogError, is_full};
 use crate::format::journal::{
@@ -30,7 +31,7 @@ pub(super) struct Ring {
     state: State,
     buffer: Vec<u8>,
     /// The memory for the records of the next batch. It is empty.
-    pub(super) records: Vec<u8>,
+    pub(super) records: Rope,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +61,7 @@ impl Ring {
             torn,
             state: State::Open,
             buffer: Vec::new(),
-            records: Vec::new(),
+            records: Rope::default(),
         })
     }
 
@@ -95,8 +96,9 @@ impl Ring {
     }
 
     /// Writes and syncs records that fit into [`Self::room`].
-    pub(super) fn append(&mut self, start: u64, records: &[u8]) -> Result<(), LogError> {
-        let sectors = (records.len().div_ceil(BODY_BYTES) as u64).next_multiple_of(BLOCK_SECTORS);
+    pub(super) fn append(&mut self, start: u64, records: impl Buf) -> Result<(), LogError> {
+        let sectors =
+            (records.remaining().div_ceil(BODY_BYTES) as u64).next_multiple_of(BLOCK_SECTORS);
         let sectors = u16::try_from(sectors).expect("a batch has a limited size");
         let appended = self.void_torn(start).and_then(|()| {
             let batch = BatchHead { start, first: self.end, sectors, is_void: false };
@@ -116,18 +118,17 @@ impl Ring {
 
     fn void_torn(&mut self, start: u64) -> io::Result<()> {
         let Some(sectors) = self.torn else { return Ok(()) };
-        self.put(&BatchHead { start, first: self.end, sectors, is_void: true }, &[])
+        self.put(&BatchHead { start, first: self.end, sectors, is_void: true }, [].as_slice())
     }
 
     /// Writes and syncs a batch, which becomes the last one.
-    pub(super) fn put(&mut self, batch: &BatchHead, records: &[u8]) -> io::Result<()> {
+    pub(super) fn put(&mut self, batch: &BatchHead, mut records: impl Buf) -> io::Result<()> {
         let (position, bytes) = (self.head.position(batch.first), batch_bytes(batch));
         let before_end = bytes.min(self.len_max() - position);
         self.extend(position + before_end)?;
         let buffer = aligned(&mut self.buffer, in_memory(bytes));
-        let mut bodies = records.chunks(BODY_BYTES);
         for (place, sector) in (0..).zip(buffer.as_chunks_mut::<ATOMIC_BYTES>().0) {
-            put_sector(sector, batch, place, bodies.next().unwrap_or_default());
+            put_sector(sector, batch, place, &mut records);
         }
         (self.end, self.torn) = (batch.first, Some(batch.sectors));
         let (first, wrapped) = buffer.split_at(in_memory(before_end));

@@ -3,7 +3,9 @@
 //! Only [`Log::durable_index`] counts these frames. Envelopes, indexes and `meta` do not, because
 //! recovery would miss the frames in the segments and report damage.
 
-use bytes::Bytes;
+use std::ops::Range;
+
+use bytes::{BufMut, Bytes};
 use duramen_env::planted::{Planted, is_planted};
 use duramen_types::LogIndex;
 
@@ -71,21 +73,6 @@ impl State {
         let bytes = self.cache.starting_at(from)?.map(record_bytes).sum();
         (bytes <= JOURNAL_APPEND_BYTES).then_some((from, bytes))
     }
-
-    /// Copies the payloads from an index on. They stay in memory for a while, and must not keep the
-    /// large requests alive in which they have arrived.
-    fn detach_payloads(&mut self, from: LogIndex) {
-        let mut placed = self.unwritten.iter_mut().rev().filter_map(|it| match &mut it.kind {
-            WriteKind::Frame(frame) => Some(frame),
-            WriteKind::Fit { .. } => None,
-        });
-        for frame in self.cache.newest_first().take_while(|frame| frame.header.index >= from) {
-            frame.payload = Bytes::copy_from_slice(&frame.payload);
-            if let Some(same) = placed.next().filter(|it| it.header.index == frame.header.index) {
-                same.payload = frame.payload.clone();
-            }
-        }
-    }
 }
 
 impl Log {
@@ -110,7 +97,7 @@ impl Log {
     pub(crate) fn take_for_journal(
         &self,
         room: usize,
-        out: &mut Vec<u8>,
+        out: &mut impl BufMut,
     ) -> Result<(LogIndex, Mark), Refusal> {
         let mut state = self.state();
         let share = state.journal_share().filter(|_| self.is_usable());
@@ -118,7 +105,6 @@ impl Log {
         if bytes > room {
             return Err(Refusal::NoRoom);
         }
-        state.detach_payloads(from);
         let (replica, generation) = (self.identity.replica, state.generation);
         for frame in state.cache.starting_at(from).into_iter().flatten().cloned() {
             put_record(out, &Record { replica, generation, synced_end: state.durable_end, frame });
@@ -135,6 +121,24 @@ impl Log {
             state.journaled.durable_end = end;
             state.journaled.durable_bytes = state.journaled.taken_bytes;
             state.fit_memory();
+        }
+    }
+
+    /// Copies the payloads of journaled frames. They stay in memory for a while, and must not keep
+    /// the large requests alive in which they have arrived.
+    pub(crate) fn detach_payloads(&self, indexes: &Range<LogIndex>) {
+        let state = &mut *self.state();
+        let placed = state.unwritten.iter_mut().rev().filter_map(|it| match &mut it.kind {
+            WriteKind::Frame(frame) => Some(frame),
+            WriteKind::Fit { .. } => None,
+        });
+        let mut placed = placed.skip_while(|it| it.header.index >= indexes.end);
+        let cached = state.cache.newest_first().skip_while(|it| it.header.index >= indexes.end);
+        for frame in cached.take_while(|it| it.header.index >= indexes.start) {
+            frame.payload = Bytes::copy_from_slice(&frame.payload);
+            if let Some(same) = placed.next().filter(|it| it.header.index == frame.header.index) {
+                same.payload = frame.payload.clone();
+            }
         }
     }
 

@@ -381,7 +381,7 @@ fn journal_layout() {
 
     let batch = journal::BatchHead { start: 0x10, first: 0x28, sectors: 0x18, is_void: true };
     let mut sector = [0xff; 512];
-    journal::put_sector(&mut sector, &batch, 2, &[0xab]);
+    journal::put_sector(&mut sector, &batch, 2, [0xab].as_slice());
     check_sector(&sector, "2a00000000000000 1a000000 0200 1800 01 ab");
     let found = journal::Found::Valid { number: 0x2a, batch, body: &sector[17..508] };
     assert_eq!(journal::decode_sector(&sector), found);

@@ -494,6 +494,31 @@ fn journaled_frame_does_not_keep_its_request_in_memory() {
 }
 
 #[test]
+fn frame_leaves_its_request_although_later_ones_follow_before_the_batch_is_dropped() {
+    let node = Node::new(1, 1 << 20);
+    let requests = [7, 8].map(|byte| Bytes::from(vec![byte; 1 << 20]));
+    let append_from = |at: usize| {
+        let frame = NewFrame { payload: requests[at].slice(..16_000), ..data(at as u64, 1) };
+        node.logs[0].append(&[frame]).unwrap();
+    };
+    append_from(0);
+    let mut batch = node.journal.begin().unwrap();
+    assert_eq!(batch.add(&node.logs[0]), Added::Taken);
+    let committed = batch.commit().unwrap();
+    append_from(1);
+    let mut next = node.journal.begin().unwrap();
+    assert_eq!(next.add(&node.logs[0]), Added::Taken);
+    drop(committed);
+    assert_eq!(requests.each_ref().map(Bytes::is_unique), [true, false]);
+    next.commit().unwrap();
+    assert!(requests[1].is_unique());
+    let mut node = node;
+    node.restart(1);
+    let payloads: Vec<_> = all(&node.logs[0]).into_iter().map(|frame| frame.payload).collect();
+    assert_eq!(payloads, requests.map(|request| request.slice(..16_000)));
+}
+
+#[test]
 fn truncation_needs_room_only_for_the_journaled_frames_that_remain() {
     let mut node = Node::new(1, 1 << 20);
     append(&node.logs[0], 0..2, 1).unwrap();

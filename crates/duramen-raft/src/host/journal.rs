@@ -5,8 +5,9 @@
 //! version without a journal starts on logs that lack frames.
 
 mod release;
+mod writer;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,13 +15,14 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use duramen_env::panics::lock;
-use duramen_env::{Disk, Env};
+use duramen_env::{Disk, Env, Scale};
 use duramen_log::{
-    Added, JOURNAL_BYTES, Journal, JournalContent, JournalError, JournalOwner, Log, LogError,
+    JOURNAL_BYTES, Journal, JournalContent, JournalError, JournalOwner, Log, LogError,
 };
 use duramen_types::{FeatureLevel, ReplicaId};
 use tokio::sync::{Notify, watch};
 
+use self::writer::Waiting;
 use super::HostError;
 use super::files::replicas_in;
 use super::sync::SyncTimes;
@@ -28,7 +30,7 @@ use crate::condition::NodeCondition;
 use crate::disk_room::{DiskRoom, is_full};
 use crate::group_commit::Turn;
 use crate::hard_state::HardState;
-use crate::health::{RunningSync, SyncWatch};
+use crate::health::SyncWatch;
 use crate::level::ClusterLevel;
 use crate::limits;
 
@@ -63,6 +65,7 @@ pub(super) struct JournalParts {
     pub(super) owner: JournalOwner,
     pub(super) hard_state: Arc<HardState>,
     pub(super) level: ClusterLevel,
+    pub(super) scale: Scale,
     pub(super) times: Arc<SyncTimes>,
     pub(super) watch: Arc<SyncWatch>,
     pub(super) condition: watch::Receiver<NodeCondition>,
@@ -87,7 +90,7 @@ pub(super) struct NodeJournal {
 #[derive(Default)]
 struct Queue {
     /// At most one for each log.
-    waiting: VecDeque<(Arc<Log>, Turn)>,
+    waiting: Waiting,
     is_writing: bool,
     /// The replica that has asked for the latest syncs, and their number.
     streak: Option<(ReplicaId, u32)>,
@@ -185,77 +188,9 @@ impl NodeJournal {
         queue.waiting.push_back((Arc::clone(log), turn));
         if !std::mem::replace(&mut queue.is_writing, true) {
             drop(queue);
-            let writer = Arc::clone(self);
-            let sync = self.parts.watch.begin();
-            self.parts.env.tasks.blocking_detached("journal-sync", move || writer.write(sync));
+            self.start_writer();
         }
         None
-    }
-
-    /// Writes batches as long as logs wait. What arrives during a sync forms the next batch.
-    fn write(&self, first: RunningSync) {
-        let mut first = Some(first);
-        loop {
-            let mut waiting = {
-                let mut queue = lock(&self.queue);
-                queue.is_writing = !queue.waiting.is_empty();
-                std::mem::take(&mut queue.waiting)
-            };
-            if waiting.is_empty() {
-                return;
-            }
-            while !waiting.is_empty() {
-                let _sync = first.take().unwrap_or_else(|| self.parts.watch.begin());
-                let mut taken = Vec::with_capacity(waiting.len());
-                let error = match self.write_batch(&mut waiting, &mut taken) {
-                    Ok(journal) => {
-                        taken.into_iter().for_each(|turn| turn.finish(&Ok(())));
-                        journal.write_hint();
-                        continue;
-                    }
-                    Err(error) => error,
-                };
-                let all = taken.into_iter().chain(waiting.drain(..).map(|(_, turn)| turn));
-                if matches!(error, LogError::Full | LogError::Closed) {
-                    all.for_each(Turn::sync_alone);
-                } else {
-                    let failed = Err(Arc::new(io::Error::other(error)));
-                    all.for_each(|turn| turn.finish(&failed));
-                }
-            }
-        }
-    }
-
-    /// Makes the frames of the first waiting logs durable, and moves their turns to `taken`.
-    fn write_batch(
-        &self,
-        waiting: &mut VecDeque<(Arc<Log>, Turn)>,
-        taken: &mut Vec<Turn>,
-    ) -> Result<&Journal, LogError> {
-        let journal = self.journal.get().map_or_else(|| self.create(), Ok)?;
-        let started = self.parts.env.clock.monotonic();
-        let mut batch = journal.begin()?;
-        while let Some((log, mut turn)) = waiting.pop_front() {
-            // The requests first, so that the batch has the frames of all of them.
-            match if turn.gather() { batch.add(&log) } else { Added::Refused } {
-                Added::Taken => taken.push(turn),
-                Added::Refused => turn.sync_alone(),
-                Added::BatchFull => {
-                    waiting.push_front((log, turn));
-                    break;
-                }
-            }
-        }
-        let is_sync_wanted = batch.commit();
-        // A failed batch also leaves claims to release.
-        self.used.notify_one();
-        if is_sync_wanted? {
-            self.sync_wanted.notify_one();
-        }
-        if !taken.is_empty() {
-            self.parts.times.record(self.parts.env.clock.monotonic().saturating_sub(started));
-        }
-        Ok(journal)
     }
 
     fn create(&self) -> Result<&Journal, LogError> {
