@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use duramen_broker::{Broker, BrokerError, FetchLimits, PartitionName, SelfMetered};
-use duramen_net::grpc::{Charged, Direct, Messages, respond};
+use duramen_net::grpc::{Charged, Direct, Messages, gathered, respond};
 use duramen_net::{Account, Side};
 use duramen_proto::v1;
 use duramen_proto::v1::log_service_server::LogService;
@@ -97,7 +97,8 @@ impl LogApi {
             "/duramen.v1.LogService/ProduceStream" => Ok(Box::pin(async move {
                 let handler = api.stream_handler(is_routed(&api.broker, request.headers()));
                 let requests = messages(request, &account, limits::BATCH_REQUEST_BYTES_MAX);
-                respond(Ok(handler.produce_stream(&session, Box::pin(requests))))
+                let answers = handler.produce_stream(&session, Box::pin(requests));
+                respond(Ok(Box::pin(gathered(answers))))
             })),
             "/duramen.v1.LogService/FetchStream" => Ok(Box::pin(async move {
                 let handler = api.stream_handler(is_routed(&api.broker, request.headers()));
@@ -112,7 +113,8 @@ impl LogApi {
                     messages(request, account.for_control(), limits::FETCH_REQUEST_BYTES_MAX);
                 let side = Side::of_call();
                 let caller = Caller { api, is_routed, session, client_id, account, side };
-                respond(Ok(shared_fetch::serve(caller, Box::pin(requests))))
+                let answers = shared_fetch::serve(caller, Box::pin(requests));
+                respond(Ok(Box::pin(gathered(answers))))
             })),
             "/duramen.v1.LogService/Produce" => Ok(Box::pin(async move {
                 let answer = async {

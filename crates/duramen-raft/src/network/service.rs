@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use async_trait::async_trait;
 use duramen_env::{Env, TaskHandle};
 use duramen_net::Remote;
-use duramen_net::grpc::{Beside, Direct, Messages, respond};
+use duramen_net::grpc::{Beside, Direct, Messages, gathered, respond};
 use duramen_net::limits::MESSAGE_BYTES_MAX;
 use duramen_proto::internal as pb;
 use duramen_proto::internal::peer_frame::Frame;
@@ -102,7 +102,8 @@ impl PeerServer {
         Ok(Box::pin(async move {
             let remote = request.extensions().get().cloned();
             let incoming = Messages::of_request(request.into_body(), MESSAGE_BYTES_MAX);
-            respond(server.link(incoming, remote).await)
+            let answers = server.link(incoming, remote).await;
+            respond(answers.map(|answers| Box::pin(gathered(answers))))
         }))
     }
 
