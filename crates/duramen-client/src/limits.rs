@@ -103,6 +103,9 @@ pub(crate) const CREDIT_BYTES_MAX: u64 = 8 << 20;
 /// Target size of a fetch response.
 pub(crate) const FETCH_BYTES: u64 = 1 << 20;
 
+/// How late the runtime's timers fire on average. A batch that lingers sets its timer that much earlier.
+pub(crate) const TIMER_DELAY: Duration = Duration::from_millis(1);
+
 /// Responses of a shared stream that wait for the task of their partition. Its credit limits their bytes.
 pub(crate) const SHARED_FETCH_QUEUE: usize = 1024;
 

@@ -8,6 +8,7 @@ use duramen_env::panics::lock;
 use tokio::time::Instant;
 
 use super::end_of;
+use crate::limits;
 
 /// The time at which the oldest lingering batch of a producer is due.
 #[derive(Debug, Default)]
@@ -16,6 +17,8 @@ pub(super) struct LingerDeadline(Mutex<Option<Instant>>);
 impl LingerDeadline {
     /// Returns how long a batch that was opened at `since` lingers: at most `linger`.
     pub(super) fn linger(&self, since: Instant, linger: Duration) -> Duration {
+        let linger =
+            if linger > limits::TIMER_DELAY { linger - limits::TIMER_DELAY } else { linger };
         let mut next = lock(&self.0);
         match *next {
             Some(next) if next > since => linger.min(next - since),
@@ -36,8 +39,17 @@ mod tests {
         let (deadline, start) = (LingerDeadline::default(), Instant::now());
         let linger = |opened| {
             let since = start + Duration::from_millis(opened);
-            deadline.linger(since, Duration::from_millis(5)).as_millis()
+            deadline.linger(since, Duration::from_millis(5) + limits::TIMER_DELAY).as_millis()
         };
         assert_eq!([1, 2, 5, 0, 1, 6, 8, 1].map(linger), [5, 4, 1, 5, 5, 5, 3, 5]);
+    }
+
+    #[test]
+    fn linger_allows_for_a_late_timer_unless_nothing_would_be_left() {
+        let linger = |micros| {
+            let wanted = Duration::from_micros(micros);
+            LingerDeadline::default().linger(Instant::now(), wanted).as_micros()
+        };
+        assert_eq!([0, 300, 1_000, 2_000, 5_000].map(linger), [0, 300, 1_000, 1_000, 4_000]);
     }
 }
