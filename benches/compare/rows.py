@@ -62,6 +62,8 @@ ROWS = {
     "replay-r1": Row("consume", "replay batches of 1 MB", 1, preload_mb=1000),
     "replay-single-r1": Row("consume", "replay batches of one record", 1,
                             partitions=12, batch_bytes=0, preload_mb=36),
+    "replay-16k-r1": Row("consume", "replay batches of 16 kB from 100 partitions", 1,
+                         partitions=100, batch_bytes=16_384, preload_mb=400),
     "transactions-r3": Row("transactions", "32 clients commit transactions on three partitions", 3,
                            partitions=12, clients=32),
     "commits-r3": Row("commits", "32 groups commit offsets", 3, partitions=12, clients=32),

@@ -6,6 +6,7 @@
 mod external;
 mod groups;
 mod records;
+mod replay;
 mod share;
 mod transactions;
 

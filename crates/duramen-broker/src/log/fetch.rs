@@ -144,6 +144,8 @@ pub struct Reader {
     checksums: Checksums,
     role: Role,
     ahead: Option<Arc<ReadsAhead>>,
+    /// Whether so many other partitions come first that the next read would expire if it started now.
+    takes_turns: bool,
     disk_reads: DiskReads,
     cold: Cold,
 }
@@ -179,6 +181,7 @@ impl Reader {
             checksums: Checksums::default(),
             role: Role::Leader,
             ahead: None,
+            takes_turns: false,
             disk_reads: log.disk_reads.clone(),
             cold: log.cold.clone(),
         }
@@ -252,6 +255,7 @@ impl Reader {
         self.replica_reads().has_large_entries.store(is_large, Ordering::Relaxed);
         // An entry above the limit is cut, so the next fetch would start within it.
         if let Some(ahead) = &self.ahead
+            && !self.takes_turns
             && bytes >= limits::READ_AHEAD_AFTER_BYTES
             && bytes as u64 <= bytes_max
             && read.next_offset < self.end(&self.progress())

@@ -1,6 +1,7 @@
 //! Fetches from many partitions at once, and waits until one of them has new records.
 
 mod empty;
+mod planning;
 
 use std::sync::Arc;
 
@@ -59,8 +60,9 @@ impl Log {
             opened.push(self.open_target(session, target).await);
         }
         let is_all = opened.iter().all(Result::is_ok);
+        planning::decide_turns(targets, &mut opened, bytes_max);
         let mut cursors = Cursor::at_start(targets, &opened);
-        start_reads(&cursors, bytes_max);
+        planning::start_first_reads(&cursors, bytes_max);
         // While the fetch waits, it only counts the new bytes, so that their memory is free for
         // other clients.
         let (mut counted, mut skip_bytes) = (0, limits::FETCH_SKIP_BYTES_MAX);
@@ -92,6 +94,7 @@ impl Log {
             skip_bytes = limits::FETCH_SKIP_BYTES_MAX;
             (parts, _) = read_parts(&mut cursors, bytes_max, account, &mut skip_bytes).await;
         }
+        planning::start_left_out_reads(&cursors, &parts, bytes_max);
         for (cursor, part) in cursors.iter().zip(&parts) {
             if let bytes @ 1.. =
                 part.iter().flat_map(|it| &it.batches).map(Bytes::len).sum::<usize>()
@@ -174,22 +177,6 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// Lets the partitions that need the disk read it at the same time.
-fn start_reads(cursors: &[Cursor<'_>], bytes_max: u64) {
-    if cursors.len() == 1 {
-        return;
-    }
-    let mut left = bytes_max.min(limits::FETCH_PARALLEL_BYTES);
-    for Cursor { reader, offset, bytes_left, .. } in cursors {
-        if *bytes_left > left {
-            return;
-        }
-        if reader.start_read(*offset, *bytes_left) {
-            left -= bytes_left;
-        }
-    }
-}
-
 /// Reads at each cursor and advances it. Also returns the total size in bytes.
 async fn read_parts(
     cursors: &mut [Cursor<'_>],
@@ -199,7 +186,10 @@ async fn read_parts(
 ) -> (Vec<Result<Fetched, BrokerError>>, u64) {
     let (mut parts, mut total) = (Vec::with_capacity(cursors.len()), 0);
     for cursor in cursors {
-        let left = cursor.bytes_left.min(bytes_max.saturating_sub(total));
+        let mut left = cursor.bytes_left.min(bytes_max.saturating_sub(total));
+        if planning::is_left_for_later(cursor, total, bytes_max) {
+            left = 0;
+        }
         cursor.is_loading = left > 0 && cursor.reader.is_loading(cursor.offset);
         if cursor.is_loading {
             parts.push(Ok(cursor.reader.fetched(cursor.offset, cursor.reader.progress(), None)));

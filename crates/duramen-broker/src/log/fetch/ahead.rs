@@ -3,7 +3,7 @@
 //! Kafka's clients send one fetch at a time, so they would wait for every read and its checksums.
 //! Committed records do not change, and the fetch that takes them does all other checks itself.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use duramen_env::Tasks;
@@ -42,7 +42,18 @@ pub(crate) struct ReplicaReads {
 
 /// The reads of a node that no fetch has taken yet.
 #[derive(Debug, Default)]
-pub(crate) struct ReadsAhead(Mutex<Vec<(Wanted, oneshot::Receiver<Option<FetchedBatches>>)>>);
+pub(crate) struct ReadsAhead {
+    reads: Mutex<Vec<Started>>,
+    count: AtomicU64,
+}
+
+#[derive(Debug)]
+struct Started {
+    /// Tells it from an earlier read of the same records, which expires before it.
+    number: u64,
+    wanted: Wanted,
+    result: oneshot::Receiver<Option<FetchedBatches>>,
+}
 
 impl ReadsAhead {
     /// Starts a read unless there are too many. Its result is kept for a short time.
@@ -52,30 +63,31 @@ impl ReadsAhead {
         wanted: Wanted,
         read: impl Future<Output = Option<FetchedBatches>> + Send + 'static,
     ) {
-        let mut reads = lock(&self.0);
-        let bytes = reads.iter().map(|(other, _)| other.counted_bytes()).sum::<u64>();
-        let is_started = reads.iter().any(|(other, _)| *other == wanted);
+        let mut reads = lock(&self.reads);
+        let bytes = reads.iter().map(|it| it.wanted.counted_bytes()).sum::<u64>();
+        let is_started = reads.iter().any(|it| it.wanted == wanted);
         if is_started || bytes + wanted.counted_bytes() > limits::READ_AHEAD_BYTES_MAX {
             return;
         }
         let (done, result) = oneshot::channel();
         let this = Arc::clone(self);
-        reads.push((wanted, result));
+        let number = self.count.fetch_add(1, Ordering::Relaxed);
+        reads.push(Started { number, wanted, result });
         let reading = async move {
             let fits = |it: &FetchedBatches| {
                 it.batches.iter().all(|it| it.len() as u64 <= wanted.counted_bytes())
             };
             drop(done.send(read.await.filter(fits)));
             tokio::time::sleep(limits::READ_AHEAD_KEPT).await;
-            lock(&this.0).retain(|(other, _)| *other != wanted);
+            lock(&this.reads).retain(|it| it.number != number);
         };
         tasks.critical("read-ahead", reading).detach();
     }
 
     /// Returns the result of this read, if it was started and has succeeded.
     pub(super) async fn take(&self, wanted: Wanted) -> Option<FetchedBatches> {
-        let (_, result) = lock(&self.0).extract_if(.., |(other, _)| *other == wanted).next()?;
-        result.await.ok()?
+        let started = lock(&self.reads).extract_if(.., |it| it.wanted == wanted).next()?;
+        started.result.await.ok()?
     }
 }
 
@@ -84,12 +96,22 @@ impl Reader {
         self.handle.attached().expect("every replica is opened with the state of its reads")
     }
 
+    /// Whether there are records at an offset, and only the disk has them.
+    pub(in crate::log) fn needs_disk(&self, offset: Offset) -> bool {
+        let now = self.progress();
+        (now.local_start_offset..self.end(&now)).contains(&offset)
+            && !self.group().is_offset_cached(offset)
+    }
+
+    /// Keeps a read from starting the next one of its partition.
+    pub(in crate::log) const fn take_turns(&mut self) {
+        self.takes_turns = true;
+    }
+
     /// Starts a read from the disk that the fetch will need soon. Returns whether there is one.
     pub(in crate::log) fn start_read(&self, offset: Offset, bytes_max: u64) -> bool {
         let Some(ahead) = &self.ahead else { return false };
-        let now = self.progress();
-        if !(now.local_start_offset..self.end(&now)).contains(&offset)
-            || self.group().is_offset_cached(offset)
+        if !self.needs_disk(offset)
             || self.replica_reads().has_large_entries.load(Ordering::Relaxed)
             || self.nearer_kafka_node().is_some()
         {
@@ -140,5 +162,15 @@ mod tests {
         assert!(reads.take(at(1)).await.is_none());
         tokio::time::sleep(2 * limits::READ_AHEAD_KEPT).await;
         assert!(reads.take(at(0)).await.is_none());
+
+        // A second reader of the same records gets the whole time.
+        let start =
+            || reads.start(&Tasks::real(), at(0), async { Some(FetchedBatches::default()) });
+        start();
+        assert!(reads.take(at(0)).await.is_some());
+        tokio::time::sleep(limits::READ_AHEAD_KEPT * 3 / 4).await;
+        start();
+        tokio::time::sleep(limits::READ_AHEAD_KEPT / 2).await;
+        assert!(reads.take(at(0)).await.is_some());
     }
 }
