@@ -17,8 +17,8 @@ pub(super) struct LingerDeadline(Mutex<Option<Instant>>);
 impl LingerDeadline {
     /// Returns how long a batch that was opened at `since` lingers: at most `linger`.
     pub(super) fn linger(&self, since: Instant, linger: Duration) -> Duration {
-        let linger =
-            if linger > limits::TIMER_DELAY { linger - limits::TIMER_DELAY } else { linger };
+        let shortest = linger.min(limits::TIMER_DELAY);
+        let linger = linger.saturating_sub(limits::TIMER_DELAY).max(shortest);
         let mut next = lock(&self.0);
         match *next {
             Some(next) if next > since => linger.min(next - since),
@@ -50,6 +50,6 @@ mod tests {
             let wanted = Duration::from_micros(micros);
             LingerDeadline::default().linger(Instant::now(), wanted).as_micros()
         };
-        assert_eq!([0, 300, 1_000, 2_000, 5_000].map(linger), [0, 300, 1_000, 1_000, 4_000]);
+        assert_eq!([0, 300, 1_000, 1_100, 5_000].map(linger), [0, 300, 1_000, 1_000, 4_000]);
     }
 }

@@ -14,7 +14,8 @@ use crate::{ClientError, RecordHeader, TopicDescription, limits};
 pub struct ProducerOptions {
     /// How long a batch waits for more records. It may wait longer while earlier batches fill the
     /// window. While 16 requests wait for its node, a batch below 64 KiB also waits for the previous
-    /// batch of its partition. The batches of all partitions leave with the oldest. Default 5 ms.
+    /// batch of its partition. The batches of all partitions leave with the oldest. Timers fire late,
+    /// so this one is set up to 1 ms early. Default 5 ms.
     pub linger: Duration,
     /// Maximum size of a batch before compression. Default 1 MiB, at most 16 MiB. If several
     /// batches are waiting, they are combined into requests of up to 2 MiB.
