@@ -16,26 +16,46 @@ fn large_batch() -> Bytes {
     builder.finish(None).unwrap()
 }
 
-/// A fragment could not be read ahead. It would delay its response, and waste the read that follows it.
-#[tokio::test]
-async fn each_record_arrives_once_and_no_response_ends_with_a_fragment() {
+/// Starts a node whose partitions have these numbers of batches, and only on its disk.
+async fn node_with(batches: &[i64]) -> (Cluster, Wire) {
     let (mut cluster, mut wire) = nodes(1).await;
-    wire.create(TOPIC, PARTITIONS).await;
+    wire.create(TOPIC, batches.len().try_into().unwrap()).await;
     let batch = large_batch();
-    for partition in 0..PARTITIONS {
+    for (partition, count) in (0..).zip(batches) {
         let mut request = produce(batch.clone(), -1);
         request.topic_data[0].partition_data[0].index = partition;
-        for _ in 0..BATCHES {
+        for _ in 0..*count {
             assert_eq!(stored(wire.call(request.clone(), 9).await.unwrap()).error_code, 0);
         }
     }
-    // Afterwards, only the disk has the records.
     cluster.node(1).terminate().await.unwrap();
     cluster.node(1).start().unwrap();
     cluster.wait_ready().await.unwrap();
-    let mut wire = wire.again().await;
+    (cluster, wire.again().await)
+}
 
-    // Like a client, this moves a partition to the end when it was served.
+#[tokio::test]
+async fn large_limit_leaves_out_no_partition_whose_records_fit() {
+    let (cluster, mut wire) = node_with(&[45, 10, 10]).await;
+    let mut request = fetch(0..3, 0);
+    for asked in &mut request.topics[0].partitions {
+        asked.partition_max_bytes = 10 << 20;
+    }
+    let parts = eventually("all partitions have a leader", async || {
+        let parts = wire.call(request.clone(), 12).await?.responses.remove(0).partitions;
+        if parts.iter().all(|it| it.error_code == 0) { Ok(parts) } else { Err("an error".into()) }
+    });
+    let parts = parts.await.unwrap().into_iter();
+    let batches = parts.map(|it| split_batches(it.records.unwrap()).count());
+    assert_eq!(batches.collect::<Vec<_>>(), [45, 10, 10]);
+    cluster.passed();
+}
+
+/// A read that is cut below the partition's limit cannot be read ahead, and delays its response.
+#[tokio::test]
+async fn each_record_arrives_once_and_no_read_is_cut_short() {
+    let (cluster, mut wire) = node_with(&[BATCHES; PARTITIONS as usize]).await;
+    // Like Java's client, this moves a partition to the end when it was served.
     let mut turns: VecDeque<_> = (0..PARTITIONS).map(|partition| (partition, 0)).collect();
     let replaying = async {
         while !turns.is_empty() {

@@ -48,8 +48,8 @@ pub const DISK_READS_IN_PARALLEL: usize = 16;
 /// may hold of responses.
 pub const FETCH_PARALLEL_BYTES: u64 = 8 << 20;
 
-/// A response of this size takes no further partition from the disk for which it has too little room.
-/// That part could not have been read ahead, and would delay all others.
+/// Once a response has this size, it skips a partition on disk whose whole limit no longer fits. A
+/// partial read cannot be read ahead.
 pub const FETCH_LARGE_BYTES: u64 = FETCH_PARALLEL_BYTES / 2;
 
 /// Bytes of a node's reads that wait for their fetch. They are not charged to a client.

@@ -145,7 +145,7 @@ pub struct Reader {
     role: Role,
     ahead: Option<Arc<ReadsAhead>>,
     /// Whether so many other partitions come first that the next read would expire if it started now.
-    takes_turns: bool,
+    skips_next_read: bool,
     disk_reads: DiskReads,
     cold: Cold,
 }
@@ -181,7 +181,7 @@ impl Reader {
             checksums: Checksums::default(),
             role: Role::Leader,
             ahead: None,
-            takes_turns: false,
+            skips_next_read: false,
             disk_reads: log.disk_reads.clone(),
             cold: log.cold.clone(),
         }
@@ -255,7 +255,7 @@ impl Reader {
         self.replica_reads().has_large_entries.store(is_large, Ordering::Relaxed);
         // An entry above the limit is cut, so the next fetch would start within it.
         if let Some(ahead) = &self.ahead
-            && !self.takes_turns
+            && !self.skips_next_read
             && bytes >= limits::READ_AHEAD_AFTER_BYTES
             && bytes as u64 <= bytes_max
             && read.next_offset < self.end(&self.progress())

@@ -60,7 +60,7 @@ impl Log {
             opened.push(self.open_target(session, target).await);
         }
         let is_all = opened.iter().all(Result::is_ok);
-        planning::decide_turns(targets, &mut opened, bytes_max);
+        planning::limit_next_reads(targets, &mut opened, bytes_max);
         let mut cursors = Cursor::at_start(targets, &opened);
         planning::start_first_reads(&cursors, bytes_max);
         // While the fetch waits, it only counts the new bytes, so that their memory is free for

@@ -96,7 +96,7 @@ async fn replace_member(at: &[String]) -> (StrBytes, i32) {
     (joined.member_id, joined.generation_id)
 }
 
-/// Keeps many entries in flight, and one in the shard of the group.
+/// Keeps many entries in flight, and one in the shard of the group, in case a commit waits for them.
 async fn keep_busy(at: &[String]) {
     let write = async || {
         loop {

@@ -44,12 +44,12 @@ pub(crate) struct ReplicaReads {
 #[derive(Debug, Default)]
 pub(crate) struct ReadsAhead {
     reads: Mutex<Vec<Started>>,
-    count: AtomicU64,
+    next_number: AtomicU64,
 }
 
 #[derive(Debug)]
 struct Started {
-    /// Tells it from an earlier read of the same records, which expires before it.
+    /// Distinguishes this read from an earlier one of the same records.
     number: u64,
     wanted: Wanted,
     result: oneshot::Receiver<Option<FetchedBatches>>,
@@ -71,7 +71,7 @@ impl ReadsAhead {
         }
         let (done, result) = oneshot::channel();
         let this = Arc::clone(self);
-        let number = self.count.fetch_add(1, Ordering::Relaxed);
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         reads.push(Started { number, wanted, result });
         let reading = async move {
             let fits = |it: &FetchedBatches| {
@@ -104,8 +104,8 @@ impl Reader {
     }
 
     /// Keeps a read from starting the next one of its partition.
-    pub(in crate::log) const fn take_turns(&mut self) {
-        self.takes_turns = true;
+    pub(in crate::log) const fn skip_next_read(&mut self) {
+        self.skips_next_read = true;
     }
 
     /// Starts a read from the disk that the fetch will need soon. Returns whether there is one.

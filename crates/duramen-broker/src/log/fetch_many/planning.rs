@@ -1,7 +1,7 @@
 //! Decides which partitions of a fetch are read from the disk ahead of time.
 //!
-//! A replay of many partitions fills a response with a few of them. Clients and sessions then put the
-//! others first, so those are the next reads.
+//! A replay of many partitions fills a response with a few of them. Fetch sessions and most clients then
+//! put the others first, so those are the next reads. librdkafka moves on by only one partition, and gains less.
 
 use super::{Cursor, FetchTarget};
 use crate::error::BrokerError;
@@ -9,8 +9,8 @@ use crate::forward::values::Fetched;
 use crate::limits;
 use crate::log::fetch::Reader;
 
-/// Lets the readers take turns if they have too much to read for two responses.
-pub(super) fn decide_turns(
+/// Turns off each partition's own read-ahead if the fetch needs more than two responses from the disk.
+pub(super) fn limit_next_reads(
     targets: &[FetchTarget],
     opened: &mut [Result<Reader, BrokerError>],
     bytes_max: u64,
@@ -22,7 +22,7 @@ pub(super) fn decide_turns(
         }
     }
     if wanted > 2 * room(bytes_max) {
-        opened.iter_mut().flatten().for_each(Reader::take_turns);
+        opened.iter_mut().flatten().for_each(Reader::skip_next_read);
     }
 }
 
@@ -51,7 +51,9 @@ pub(super) fn start_left_out_reads(
 
 /// Whether a response with `total` bytes is large, and has room for only a part of a read from the disk.
 pub(super) fn is_left_for_later(cursor: &Cursor<'_>, total: u64, bytes_max: u64) -> bool {
-    total >= limits::FETCH_LARGE_BYTES
+    // A larger limit would never fit, although the partition may have only a few records.
+    cursor.bytes_left <= limits::FETCH_LARGE_BYTES
+        && total >= limits::FETCH_LARGE_BYTES
         && cursor.bytes_left > room(bytes_max).saturating_sub(total)
         && cursor.reader.needs_disk(cursor.offset)
 }
