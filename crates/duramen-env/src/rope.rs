@@ -33,6 +33,11 @@ impl Rope {
         self.len() == 0
     }
 
+    /// Removes all bytes.
+    pub fn clear(&mut self) {
+        self.advance(self.len());
+    }
+
     /// Removes and returns the first piece.
     pub fn pop(&mut self) -> Option<Bytes> {
         if self.pieces.is_empty() {

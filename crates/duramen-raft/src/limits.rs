@@ -296,8 +296,8 @@ pub const NO_ROOM_WAIT: Duration = Duration::from_millis(500);
 /// journal would only write its frames twice.
 pub const JOURNAL_STREAK: u32 = 8;
 
-/// After a batch of this many logs, another thread writes the next one. For fewer, the switch would
-/// cost more than their answers.
+/// If logs are waiting after a batch of this many, another thread writes the next one. For fewer, the
+/// switch would cost more than their answers.
 pub const JOURNAL_HANDOVER_LOGS: usize = 32;
 
 /// Logs that are synced at the same time to make room in the journal. More would delay its own syncs.

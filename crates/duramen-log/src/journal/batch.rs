@@ -3,7 +3,6 @@
 use std::ops::Range;
 use std::sync::{Arc, MutexGuard};
 
-use bytes::Buf as _;
 use duramen_env::Rope;
 use duramen_env::panics::lock;
 use duramen_types::LogIndex;
@@ -96,7 +95,7 @@ impl<'a> Batch<'a> {
 
     fn write(&mut self) -> Result<(), LogError> {
         let written = self.ring.append(self.start, &mut self.records);
-        self.records.advance(self.records.len());
+        self.records.clear();
         lock(&self.journal.claims).set_end(self.ring.end());
         written
     }
@@ -148,7 +147,7 @@ impl<'a> Batch<'a> {
 
 impl Drop for Batch<'_> {
     fn drop(&mut self) {
-        self.records.advance(self.records.len());
+        self.records.clear();
         self.ring.records = std::mem::take(&mut self.records);
         for (log, _, indexes) in &self.taken {
             log.batch_aborted(indexes.start);

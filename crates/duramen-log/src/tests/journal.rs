@@ -494,7 +494,7 @@ fn journaled_frame_does_not_keep_its_request_in_memory() {
 }
 
 #[test]
-fn frame_leaves_its_request_although_later_ones_follow_before_the_batch_is_dropped() {
+fn committed_batch_detaches_only_its_own_frames() {
     let node = Node::new(1, 1 << 20);
     let requests = [7, 8].map(|byte| Bytes::from(vec![byte; 1 << 20]));
     let append_from = |at: usize| {

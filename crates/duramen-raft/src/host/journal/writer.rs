@@ -1,7 +1,7 @@
 //! Writes the journal's batches, one at a time. What arrives during a sync forms the next batch.
 //!
-//! Only the write is serial. After a large batch, another thread writes the next one while this one
-//! answers its logs.
+//! Only the write is serial. If logs are waiting after a batch of many logs, another thread writes the
+//! next one while this one sends the answers.
 
 use std::collections::VecDeque;
 use std::io;
@@ -36,7 +36,7 @@ impl NodeJournal {
                 Ok(written) => written,
                 Err(error) => {
                     taken.extend(waiting.into_iter().map(|(_, turn)| turn));
-                    fail(taken, error);
+                    fall_back_or_fail(taken, error);
                     continue;
                 }
             };
@@ -47,6 +47,7 @@ impl NodeJournal {
                 Rare::JournalIsHandedOver.reach();
                 self.start_writer();
             }
+            // Copies the payloads out of their requests.
             drop(committed);
             for turn in taken {
                 turn.finish(&Ok(()));
@@ -68,7 +69,8 @@ impl NodeJournal {
         Some(std::mem::take(&mut queue.waiting))
     }
 
-    /// Lets the logs that a full batch has left go first. Returns whether any log is waiting.
+    /// Puts the logs that did not fit into the batch at the front of the queue. Returns whether any
+    /// log is waiting.
     fn put_back(&self, mut left: Waiting) -> bool {
         let mut queue = lock(&self.queue);
         left.append(&mut queue.waiting);
@@ -111,7 +113,7 @@ impl NodeJournal {
 }
 
 /// Lets the logs sync their segments if the journal has no room or is closed. Otherwise they fail.
-fn fail(turns: Vec<Turn>, error: LogError) {
+fn fall_back_or_fail(turns: Vec<Turn>, error: LogError) {
     if matches!(error, LogError::Full | LogError::Closed) {
         turns.into_iter().for_each(Turn::sync_alone);
         return;
