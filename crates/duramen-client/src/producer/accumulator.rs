@@ -251,7 +251,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn batch_keeps_its_deadline_when_a_later_one_sets_the_next() {
         let deadline = LingerDeadline::default();
-        let longest = Duration::from_millis(5) + crate::limits::TIMER_DELAY;
+        let longest = Duration::from_millis(5) + limits::TIMER_DELAY;
         let mut partitions = [(); 3].map(|()| Accumulator::default());
         for batches in &mut partitions {
             append(batches, 1, 0);

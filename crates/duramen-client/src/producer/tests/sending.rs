@@ -15,7 +15,7 @@ async fn send_now_ends_the_linger_of_its_batch_only() {
     assert_eq!(producer.send_now(record(0, "b")).await.unwrap().offset, Offset::new(1));
     assert!(started.elapsed() < Duration::from_secs(2));
     send(&producer, "c").await.await.unwrap();
-    assert!(started.elapsed() >= linger - crate::limits::TIMER_DELAY);
+    assert!(started.elapsed() >= linger - limits::TIMER_DELAY);
 }
 
 #[tokio::test(start_paused = true)]
