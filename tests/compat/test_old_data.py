@@ -59,6 +59,11 @@ def check_routing(nodes):
         channel.basic_publish(
             "shop-headers", "order.new", b"new order", pika.BasicProperties(priority=1), mandatory=True
         )
+        # They are in different topics, and a draw by weight would take the new one first in one of 11 tries.
+        for _ in range(60):
+            method, _, received = wait_for(lambda: (it := channel.basic_get("amqp@orders"))[0] and it)
+            assert received == b"old order"
+            channel.basic_reject(method.delivery_tag, requeue=True)
         for body in [b"old order", b"new order"]:
             method, _, received = wait_for(lambda: (it := channel.basic_get("amqp@orders"))[0] and it)
             assert received == body

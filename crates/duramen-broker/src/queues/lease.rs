@@ -3,12 +3,13 @@
 //! A call takes from one partition at a time, so it never leases more than it returns. It first
 //! tries a few partitions, chosen by the weights of their topics, and then watches all of them.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use duramen_boxed::boxed;
 use duramen_net::{Account, Charge};
-use duramen_queue::keys::{ACTIVE_WORKERS, One};
+use duramen_queue::keys::{ACTIVE_WORKERS, MAX_PRIORITY, One};
 use duramen_queue::{Call, DeliveryId, Demand, Extras, Reply, Standing, Take, Taken};
 use duramen_types::{ErrorKind, FeatureLevel, PartitionId, Timestamp, TopicPartition};
 use futures::StreamExt as _;
@@ -17,6 +18,7 @@ use tokio::time::Instant;
 use super::Queues;
 use super::actor::release;
 use super::format::Receipt;
+use super::removal::own_topics;
 use super::sources::{OpenQueue, Source};
 use crate::access::authorize::{Caller, Operation};
 use crate::error::BrokerError;
@@ -211,10 +213,19 @@ impl Search<'_> {
             sources.iter().find(|it| *it.topic == **topic && it.id.partition == *partition)
         });
         let mut choices = Vec::from_iter(preferred);
-        let mut lots = Vec::new();
+        let mut weighted = Vec::new();
         for topic in sources.chunk_by(|one, next| one.id.topic == next.id.topic) {
             let source = &topic[self.random(topic.len())];
             let weight = self.open.queue.topics.get(&source.id.topic).map_or(1, |it| it.weight);
+            weighted.push((source, weight));
+        }
+        if self.has_backlog_by_priority() {
+            weighted.sort_by_key(|(_, weight)| Reverse(*weight));
+            choices.extend(weighted.into_iter().map(|(source, _)| source));
+            return choices;
+        }
+        let mut lots = Vec::new();
+        for (source, weight) in weighted {
             lots.extend((0..weight.min(duramen_metadata::WEIGHT_MAX)).map(|_| source));
         }
         while choices.len() < limits::FIRST_CHOICES {
@@ -225,6 +236,14 @@ impl Search<'_> {
             choices.push(lots[self.random(lots.len())]);
         }
         choices
+    }
+
+    /// Whether the queue has kept a topic for each priority from before feature level 9. All new messages
+    /// go to the lightest one, so a draw would let them overtake older ones of the same priority.
+    fn has_backlog_by_priority(&self) -> bool {
+        let queue = &self.open.queue;
+        queue.settings.contains_key(MAX_PRIORITY.name())
+            && own_topics(&self.open.local.metadata().state(), queue).len() == queue.topics.len()
     }
 
     /// Takes from the first partition that reports a deliverable message.
