@@ -1,5 +1,6 @@
 """Builds and runs the gRPC examples as their pages describe."""
 
+import fcntl
 import os
 import re
 import select
@@ -45,9 +46,6 @@ class Examples:
         source(self.home, name).write_text(text)
 
     def command(self, name, server, *arguments):
-        if (self.language, name) == ("go", "replay"):
-            topic, start, end = arguments
-            return ["bin/replay", f"-from={start}", f"-to={end}", server, topic]
         java = ["java", "-cp", "target/classes:target/dependency/*", name.title()]
         return [*{"go": [f"bin/{name}"], "java": java, "node": ["node", f"{name}.js"]}[self.language], server, *map(str, arguments)]
 
@@ -62,6 +60,10 @@ class Running:
         self.examples, self.errors = examples, errors
         self.reader, self.writer = os.pipe()
         self.processes, self.lines, self.distinct, self.partial = [], [], set(), ""
+
+    def blocking_value(self):
+        """Returns a value that a program cannot finish printing until the test reads it."""
+        return "x" * (fcntl.fcntl(self.writer, fcntl.F_SETPIPE_SZ, 4096) + 8192)
 
     def start(self, *arguments):
         with open(self.errors, "a") as errors:

@@ -27,9 +27,9 @@ class Nodes(Servers):
         self.own = self.other % 3 + 1
         self.address = f"{HOST}:{self.port(self.own, GRPC)}"
 
-    def fill(self, records):
+    def fill(self, records, options=""):
         (self.home / "input").write_text("\n".join(records).replace(" ", ":"))
-        self.ask("produce orders -K : --file input")
+        self.ask(f"produce orders -K : --file input {options}")
 
     def kill(self, node):
         self.processes[node].kill()
@@ -108,27 +108,39 @@ def test_two_consumers_survive_kills(nodes, running, example, arguments):
 
 
 def test_replay_survives_kills(nodes, running):
-    def resume():
-        running.kill_oldest()
-        running.drain()
-        running.start("replay", nodes.address, "orders", 7 + len(running.lines), 7 + COUNT)
-
-    nodes.create(1)
+    nodes.create(6)
     # A fetch returns at least one batch, so small batches make sure that calls follow each kill.
-    records = ["outside before"] * 7 + RECORDS + ["outside after"] * 7
-    for start in range(0, len(records), 2000):
-        nodes.fill(records[start : start + 2000])
-    running.start("replay", nodes.address, "orders", 7, 7 + COUNT)
-    pass_records(nodes, running, resume)
+    for start in range(0, COUNT, 5000):
+        nodes.fill(RECORDS[start : start + 5000])
+    running.start("replay", nodes.address, "orders")
+    pass_records(nodes, running)
     running.finish()
-    assert running.lines == RECORDS
+    assert first_deliveries(running.lines) == first_deliveries(RECORDS)
+    assert len(running.lines) == COUNT
+
+
+def test_replay_reads_each_partition_up_to_its_end_at_the_start(nodes, running):
+    nodes.create(5)
+    # Partition 1 stays empty. Partition 2 loses all its records, and partition 3 some.
+    stored = {0: ["a first", f"a {running.blocking_value()}"], 2: RECORDS[:10], 3: RECORDS[10:20], 4: RECORDS[20:10_000]}
+    for partition, records in stored.items():
+        nodes.fill(records, f"--partition {partition}")
+    nodes.ask("topic delete-records orders --partition 2 --before 10")
+    running.start("replay", nodes.address, "orders")
+    running.reach(1)
+    # The replay is blocked in partition 0.
+    nodes.ask("topic delete-records orders --partition 3 --before 4")
+    for partition in [0, 1, 3, 4]:
+        nodes.fill(["too late"], f"--partition {partition}")
+    running.finish()
+    assert running.lines == stored[0] + stored[3][4:] + stored[4]
 
 
 def test_permanent_error_ends_each_example(examples, cluster):
     for example, arguments, message in [
         ("produce", ["missing"], "missing"),
         ("consume", ["orders", ""], "group"),
-        ("replay", ["missing", 0, 1], "missing"),
+        ("replay", ["missing"], "missing"),
         ("worker", ["missing"], "missing"),
     ]:
         done = examples.run(example, cluster.nodes[1]["grpc"], *arguments)
