@@ -41,5 +41,5 @@ def test_page_shows_the_examples_and_they_are_short(language):
     examples = [source(ROOT / "docs/examples" / language, name).read_text() for name in NAMES]
     assert blocks(language, FILES[language].split(".")[-1]) == examples
     for name, lines in zip(NAMES, map(str.splitlines, examples), strict=True):
-        assert len(lines) <= {"replay": 60}.get(name, 40)
+        assert len(lines) <= {"replay": 60, "worker": 70}.get(name, 40)
         assert max(len(line.expandtabs(4)) for line in lines) <= 120

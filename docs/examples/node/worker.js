@@ -1,4 +1,4 @@
-import { writeSync } from "node:fs";
+import { writeFile } from "node:fs";
 import { setTimeout } from "node:timers/promises";
 import { promisify } from "node:util";
 import grpc from "@grpc/grpc-js";
@@ -14,14 +14,18 @@ const receive = promisify(client.receive).bind(client);
 const settle = promisify(client.settle).bind(client);
 
 while (true) {
+  let renewal;
   try {
-    const { messages } = await receive({ queue, maxMessages: 100, maxWaitMs: 10_000 });
+    const { messages, leaseMs } = await receive({ queue, maxMessages: 100, maxWaitMs: 10_000 });
     if (messages.length === 0) continue;
-    for (const { record } of messages) writeSync(1, `${record.key} ${record.value}\n`);
-    const { applied, results } = await settle({
-      queue,
-      settlements: messages.map(({ receipt }) => ({ receipt, outcome: "OUTCOME_DONE" })),
-    });
+    /** @param {import("./generated/duramen/v1/Outcome").Outcome} outcome */
+    const settleAll = (outcome) =>
+      settle({ queue, settlements: messages.map(({ receipt }) => ({ receipt, outcome })) });
+    renewal = setInterval(() => settleAll("OUTCOME_EXTEND").catch(console.error), leaseMs / 3);
+    for (const { record } of messages) {
+      await promisify(writeFile)(1, `${record.key} ${record.value}\n`); // Your handler goes here.
+    }
+    const { applied, results } = await settleAll("OUTCOME_DONE");
     for (const [i, outcome] of applied.entries()) {
       if (outcome !== "APPLIED_OUTCOME_DONE") console.error(`offset ${messages[i].record.offset}: ${results[i]}`);
     }
@@ -29,5 +33,7 @@ while (true) {
     if (error.code !== grpc.status.UNAVAILABLE && error.code !== grpc.status.DEADLINE_EXCEEDED) throw error;
     console.error(error.message);
     await setTimeout(1000);
+  } finally {
+    clearInterval(renewal);
   }
 }

@@ -1,18 +1,21 @@
 """Passes 50,000 records through each gRPC example while nodes and consumers are killed."""
 
 import json
+import signal
 import socket
 from collections import defaultdict
 from contextlib import closing
 
 import pytest
-from secured import GRPC, HOST, Servers, wait_for
+from secured import GRPC, HOST, Servers, freeze, wait_for
+from test_grpc import call, stubs  # noqa: F401
 
 from .programs import FILES, Examples, Running
 
 COUNT = 50_000
 # The keys and values that the producers write.
 RECORDS = [f"customer-{n % 1000} order-{n}" for n in range(COUNT)]
+LEASE_MS = 3000
 
 
 class Nodes(Servers):
@@ -134,6 +137,50 @@ def test_replay_reads_each_partition_up_to_its_end_at_the_start(nodes, running):
         nodes.fill(["too late"], f"--partition {partition}")
     running.finish()
     assert running.lines == stored[0] + stored[3][4:] + stored[4]
+
+
+def start_blocked_worker(nodes, running):
+    """Returns three records that the worker has received together. It has handled the first, and is blocked in the second."""
+    nodes.create(1)
+    nodes.ask(f"queue create shipping --topic orders --set lease={LEASE_MS // 1000}s --set retry=none")
+    records = ["a handled", f"b {running.blocking_value()}", "c waiting"]
+    nodes.fill(records)
+    running.start("worker", nodes.address, "shipping")
+    running.reach(1)
+    assert queue_counts(nodes)["leased"] == len(records)
+    return records
+
+
+def queue_counts(nodes):
+    return nodes.ask("queue describe shipping")[0]["partitions"][0]
+
+
+def take_offsets(nodes, wait_ms):
+    """Receives as a second worker."""
+    response = call(nodes.address, "Queue", "Receive", queue="shipping", max_messages=10, max_wait_ms=wait_ms, lease_ms=600_000)
+    return [it.record.offset for it in response.messages]
+
+
+def test_worker_keeps_all_leases_while_a_handler_outlasts_them(nodes, running):
+    records = start_blocked_worker(nodes, running)
+    assert take_offsets(nodes, 2 * LEASE_MS) == []
+    assert [it["deliveries"] for it in nodes.ask("queue peek shipping")] == [1, 1, 1]
+    running.reach(len(records))
+    wait_for(lambda: queue_counts(nodes)["ended"] == {"done": len(records)})
+    running.drain()
+    assert running.lines == records
+    assert "SETTLE_RESULT" not in running.errors.read_text()
+
+
+def test_worker_reports_lost_leases(nodes, running):
+    start_blocked_worker(nodes, running)
+    (worker,) = running.processes
+    freeze(worker.pid)
+    taken = []
+    wait_for(lambda: taken.extend(take_offsets(nodes, LEASE_MS)) or sorted(taken) == [0, 1, 2])
+    worker.send_signal(signal.SIGCONT)
+    running.read_until(lambda: all(f"offset {it}: SETTLE_RESULT_LEASE_LOST" in running.errors.read_text() for it in taken))
+    assert queue_counts(nodes)["leased"] == 3
 
 
 def test_permanent_error_ends_each_example(examples, cluster):

@@ -30,11 +30,39 @@ func work(ctx context.Context, client pb.QueueServiceClient, queue string) error
 	if err != nil || len(response.Messages) == 0 {
 		return err
 	}
-	var settlements []*pb.Settlement
-	for _, message := range response.Messages {
-		fmt.Printf("%s %s\n", message.Record.Key, message.Record.Value)
-		settlements = append(settlements, &pb.Settlement{Receipt: message.Receipt, Outcome: pb.Outcome_OUTCOME_DONE})
+	ctx, stopRenewing := context.WithCancel(ctx)
+	defer stopRenewing()
+	settleAll := func(outcome pb.Outcome) (*pb.SettleResponse, error) {
+		request := &pb.SettleRequest{Queue: queue}
+		for _, message := range response.Messages {
+			settlement := &pb.Settlement{Receipt: message.Receipt, Outcome: outcome}
+			request.Settlements = append(request.Settlements, settlement)
+		}
+		return client.Settle(ctx, request)
 	}
-	_, err = client.Settle(ctx, &pb.SettleRequest{Queue: queue, Settlements: settlements})
+	go every(ctx, time.Duration(response.LeaseMs)*time.Millisecond/3, func() {
+		if _, err := settleAll(pb.Outcome_OUTCOME_EXTEND); err != nil && ctx.Err() == nil {
+			log.Print(err)
+		}
+	})
+	for _, message := range response.Messages {
+		fmt.Printf("%s %s\n", message.Record.Key, message.Record.Value) // Your handler goes here.
+	}
+	settled, err := settleAll(pb.Outcome_OUTCOME_DONE)
+	for i, result := range settled.GetResults() {
+		if result != pb.SettleResult_SETTLE_RESULT_ACCEPTED {
+			log.Printf("offset %d: %s", response.Messages[i].Record.Offset, result)
+		}
+	}
 	return err
+}
+
+func every(ctx context.Context, interval time.Duration, action func()) {
+	for ticks := time.Tick(interval); ctx.Err() == nil; {
+		select {
+		case <-ticks:
+			action()
+		case <-ctx.Done():
+		}
+	}
 }
