@@ -85,6 +85,7 @@ pub use log::Log;
 pub use log::calls::OffsetReader;
 pub use log::fetch::{FetchLimits, Isolation, ListedOffset, PartitionName, PrivateBatches, Reader};
 pub use log::fetch_many::FetchTarget;
+pub use log::produce::conditional::Appended;
 pub use log::produce::{Joined, ProducePayload, ProduceRequest, Queued};
 pub use log::publish::{OnBlocked, Published};
 pub use log::record::PlainRecords;

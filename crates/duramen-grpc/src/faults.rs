@@ -122,6 +122,20 @@ impl<H: LogHandler> LogHandler for WithFaults<H> {
         Box::pin(stream::select(responses, ReceiverStream::new(rejected)))
     }
 
+    async fn append(
+        &self,
+        session: &SelfMetered,
+        request: v1::AppendRequest,
+    ) -> Result<v1::AppendResponse, Status> {
+        let target = request.produce.as_ref().map(|it| (it.topic.clone(), it.partition));
+        let (topic, partition) = target.unwrap_or_default();
+        self.admit(Call::Produce, Some((&topic, partition))).map_err(|error| status(&error))?;
+        let response = self.inner.append(session, request).await?;
+        let fault = self.faults.produce(&topic, partition);
+        sleep(fault.delay).await;
+        if fault.lost { Err(connection_reset()) } else { Ok(response) }
+    }
+
     async fn fetch(
         &self,
         session: &SelfMetered,

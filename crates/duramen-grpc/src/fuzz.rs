@@ -87,6 +87,7 @@ const REQUESTS: &[Request] = &[
         run: receive_from_session,
         seed: || [session_lock(), vec![18, 44], vec![7; 44]].concat(),
     },
+    Request { run: append, seed: append_request },
 ];
 
 fn request(bytes: &[u8]) -> Verdict {
@@ -109,6 +110,11 @@ fn plain<M: Message + Default + PartialEq>(bytes: &[u8]) -> Verdict {
 
 fn verdict(translated: bool) -> Verdict {
     if translated { Verdict::Accepted } else { Verdict::Refused }
+}
+
+fn append(bytes: &[u8]) -> Verdict {
+    let Ok(request) = v1::AppendRequest::decode(bytes) else { return Verdict::Refused };
+    verdict(crate::append::from_wire(request).is_ok())
 }
 
 fn produce(bytes: &[u8]) -> Verdict {
@@ -281,6 +287,12 @@ fn state() -> State {
         state.apply(MetadataIndex::new(3), &command);
     }
     state
+}
+
+fn append_request() -> Vec<u8> {
+    let payload = v1::produce_request::Payload::Batches(Bytes::from_static(b"batches"));
+    let produce = v1::ProduceRequest { payload: Some(payload), ..produce_head() };
+    v1::AppendRequest { produce: Some(produce), expected_offset: Some(7) }.encode_to_vec()
 }
 
 fn produce_batches() -> Vec<u8> {

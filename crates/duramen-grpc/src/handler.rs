@@ -12,7 +12,7 @@ use tonic::Status;
 
 use crate::error::status;
 use crate::service::{ChargedFetch, LogHandler, MessageStream};
-use crate::{fetch, limits, produce, translate};
+use crate::{append, fetch, limits, produce, translate};
 
 pub(crate) struct BrokerHandler {
     env: Env,
@@ -49,6 +49,14 @@ impl LogHandler for BrokerHandler {
             requests,
             self.is_routed,
         ))
+    }
+
+    async fn append(
+        &self,
+        session: &SelfMetered,
+        request: v1::AppendRequest,
+    ) -> Result<v1::AppendResponse, Status> {
+        append::append(&self.broker, session, request).await.map_err(|error| status(&error))
     }
 
     async fn fetch(

@@ -5,6 +5,7 @@
 
 mod admin;
 mod anywhere;
+mod append;
 mod backup;
 mod balance;
 mod consume;

@@ -31,7 +31,7 @@ pub(crate) async fn queue(
     broker.log().queue_produce(session, ProduceRequest { refused_for, ..from_wire(request)? }).await
 }
 
-fn from_wire(mut request: v1::ProduceRequest) -> Result<ProduceRequest, BrokerError> {
+pub(crate) fn from_wire(mut request: v1::ProduceRequest) -> Result<ProduceRequest, BrokerError> {
     let payload = translate::payload(&mut request)?;
     Ok(ProduceRequest {
         transaction: None,

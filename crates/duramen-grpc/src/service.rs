@@ -46,6 +46,12 @@ pub(crate) trait LogHandler: Send + Sync {
         requests: MessageStream<v1::ProduceRequest>,
     ) -> MessageStream<v1::ProduceResponse>;
 
+    async fn append(
+        &self,
+        session: &SelfMetered,
+        request: v1::AppendRequest,
+    ) -> Result<v1::AppendResponse, Status>;
+
     async fn fetch(
         &self,
         session: &SelfMetered,
@@ -121,6 +127,14 @@ impl LogApi {
                     let mut requests = messages(request, &account, limits::BATCH_REQUEST_BYTES_MAX);
                     let request = only(requests.message().await?)?;
                     api.handler.produce(&session, request).await
+                };
+                respond(answer.await.map(one))
+            })),
+            "/duramen.v1.LogService/Append" => Ok(Box::pin(async move {
+                let answer = async {
+                    let mut requests = messages(request, &account, limits::BATCH_REQUEST_BYTES_MAX);
+                    let request = only(requests.message().await?)?;
+                    api.handler.append(&session, request).await
                 };
                 respond(answer.await.map(one))
             })),
@@ -222,6 +236,13 @@ impl LogService for LogApi {
         &self,
         _request: Request<Streaming<v1::ProduceRequest>>,
     ) -> Result<Response<Self::ProduceStreamStream>, Status> {
+        Err(served_directly())
+    }
+
+    async fn append(
+        &self,
+        _request: Request<v1::AppendRequest>,
+    ) -> Result<Response<v1::AppendResponse>, Status> {
         Err(served_directly())
     }
 

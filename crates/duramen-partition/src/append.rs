@@ -91,6 +91,12 @@ impl<R: ReplicatedLog> Partition<'_, R> {
             Proposal::Transaction(step) => return self.step_entry(&step, term),
             Proposal::Compact(plan) => (kinds::COMPACT, plan.encode()),
             Proposal::Batches(batches) => return self.batches_entry(batches, term),
+            Proposal::BatchesAt(expected, batches) => {
+                if expected == self.replica.log().end_offset() {
+                    return self.batches_entry(*batches, term);
+                }
+                (kinds::REJECTED, Bytes::new())
+            }
             Proposal::Restore(expected, restored) => match *restored {
                 _ if expected != index => (kinds::REJECTED, Bytes::new()),
                 Restored::Skip(records) => {

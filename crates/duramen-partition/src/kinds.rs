@@ -8,7 +8,8 @@
 //! | internal, `COMMAND`   | a command of the group's state machine    | 0       |
 //! | internal, `LOG_START` | log index below which to trim, u64 LE     | 0       |
 //! | internal, `REJECTED`  | empty: a proposal whose batches did not   | 0       |
-//! |                       | continue their producers' sequences       |         |
+//! |                       | continue their producers' sequences, or   |         |
+//! |                       | that expected another end of the log      |         |
 //! | internal, `LEDGER`    | changes of the ledgers of queues          | 0       |
 //! | internal, `RESTORED`  | empty: all earlier producers are unknown  | 0       |
 //! | internal, `COMPACT`   | `duramen.internal.v1.CompactionPlan`      | 0       |

@@ -21,6 +21,8 @@ use crate::producers::BatchId;
 pub enum Proposal {
     /// Record batches. They get their offsets and leader epoch when they are appended.
     Batches(Batches),
+    /// Like `Batches`, but rejected unless the log ends at this offset.
+    BatchesAt(Offset, Box<Batches>),
     /// An encoded command of the metadata group or a group shard.
     Command(Bytes),
     /// A new log start: replicas may trim everything below this log index.
@@ -59,7 +61,7 @@ impl Proposal {
     #[must_use]
     pub const fn payload_bytes_max(&self) -> usize {
         match self {
-            Self::Batches(_) => limits::BATCHES_BYTES_MAX,
+            Self::Batches(_) | Self::BatchesAt(..) => limits::BATCHES_BYTES_MAX,
             Self::Restore(_, restored) if matches!(**restored, Restored::Batches(_)) => {
                 limits::BATCHES_BYTES_MAX
             }
@@ -76,6 +78,7 @@ impl Proposal {
             | Self::Command(payload)
             | Self::Tier(payload)
             | Self::Ledger(payload) => payload.len(),
+            Self::BatchesAt(_, batches) => batches.payload.len(),
             Self::LogStart(_) => size_of::<u64>(),
             Self::Transaction(_) => 2 * duramen_transaction::limits::ID_BYTES_MAX,
             Self::Compact(_) => size_of::<CompactionPlan>(),
@@ -93,6 +96,9 @@ impl fmt::Display for Proposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Batches(batches) => write!(f, "{} records", batches.records),
+            Self::BatchesAt(offset, batches) => {
+                write!(f, "{} records at offset {offset}", batches.records)
+            }
             Self::Command(command) => write!(f, "command of {} bytes", command.len()),
             Self::Ledger(changes) => write!(f, "ledger entry of {} bytes", changes.len()),
             Self::Tier(change) => write!(f, "tier entry of {} bytes", change.len()),

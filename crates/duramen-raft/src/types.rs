@@ -117,8 +117,8 @@ pub struct Applied {
     pub append_time: Timestamp,
     /// The state machine's response to a command; empty for other entries.
     pub outcome: Bytes,
-    /// Whether the batches were rejected because they did not continue their producers' sequences.
-    /// In this case no records were stored.
+    /// Whether the batches were rejected because they did not continue their producers' sequences,
+    /// or expected another end of the log. In this case no records were stored.
     pub rejected: bool,
     /// The entry's log index.
     pub index: MetadataIndex,

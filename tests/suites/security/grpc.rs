@@ -135,6 +135,11 @@ fn produce(record: Record) -> ProduceRequest {
     message!(ProduceRequest: topic = "orders", payload = payload)
 }
 
+/// Returns an append without a producer id, which is invalid once it is authorized and counted.
+fn append(record: Record) -> AppendRequest {
+    message!(AppendRequest: produce = produce(record), expected_offset = 0_u64)
+}
+
 fn fetch() -> FetchRequest {
     let first = message!(FetchPosition: position = fetch_position::Position::First(true));
     message!(FetchRequest: topic = "orders", position = first)

@@ -8,7 +8,7 @@ use duramen_types::{Offset, Term, TopicId};
 
 use super::Log;
 use super::fetch::{Isolation, ListedOffset, PartitionName, Reader};
-use super::produce::{ProduceRequest, Queued, Source};
+use super::produce::{NewBatches, ProduceRequest, Queued, Source};
 use super::record::{PlainRecords, plain_records};
 use crate::access::authorize::{Caller, Operation, Resource};
 use crate::access::serving_node::{ResolvedPartition, ServingNode};
@@ -56,9 +56,9 @@ impl Log {
         if let Some(Transaction { id, .. }) = transaction {
             self.gate.admit(session, Operation::Write, Resource::TransactionalId(id.as_str()))?;
         }
-        let queued = self
-            .queue(local, &found, (batches, transaction), Source::Client, request.refused_for)
-            .await?;
+        let batches = NewBatches { batches, transaction, expected: None };
+        let queued =
+            self.queue(local, &found, batches, Source::Client, request.refused_for).await?;
         Ok(queued.with_timeout(started, request.timeout))
     }
 

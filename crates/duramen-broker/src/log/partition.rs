@@ -2,6 +2,7 @@
 //! processes them.
 
 mod actor;
+mod condition;
 mod gathering;
 mod overlay;
 
@@ -15,7 +16,7 @@ use duramen_log::LogMemory;
 use duramen_node::OpenReplica;
 use duramen_raft::{BatchId, BatchSummary, RaftGroup};
 use duramen_transaction::Transaction;
-use duramen_types::Timestamp;
+use duramen_types::{Offset, Timestamp};
 use tokio::sync::{mpsc, oneshot};
 
 use super::traffic::TrafficCounters;
@@ -41,6 +42,9 @@ pub(crate) struct ProduceItem {
     pub(crate) producer: Option<BatchId>,
     /// The transaction of the batches, if the partition has not begun it yet.
     pub(crate) begins: Option<Box<Transaction>>,
+    /// The offset that the first record must get. If the log ends elsewhere, the reply is
+    /// [`BrokerError::OffsetOutOfRange`] with the committed end.
+    pub(crate) expected: Option<Offset>,
     pub(crate) reply: oneshot::Sender<Result<Produced, BrokerError>>,
 }
 

@@ -2,6 +2,7 @@
 //! records on disk.
 
 pub(crate) mod checks;
+pub(crate) mod conditional;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -128,6 +129,14 @@ pub(crate) enum Source {
     Node,
 }
 
+/// The batches of a request, before they are validated.
+pub(crate) struct NewBatches<'a> {
+    pub(crate) batches: Bytes,
+    pub(crate) transaction: Option<&'a Transaction>,
+    /// The offset that the first record must get.
+    pub(crate) expected: Option<Offset>,
+}
+
 impl Log {
     /// Appends batches whose size was checked before, in a partition that this node leads.
     pub(crate) async fn append(
@@ -136,7 +145,8 @@ impl Log {
         id: TopicPartition,
         batches: Bytes,
     ) -> Result<Produced, BrokerError> {
-        self.queue(local, &local.find_by_id(id)?, (batches, None), Source::Node, Duration::ZERO)
+        let batches = NewBatches { batches, transaction: None, expected: None };
+        self.queue(local, &local.find_by_id(id)?, batches, Source::Node, Duration::ZERO)
             .await?
             .answer()
             .await
@@ -146,7 +156,7 @@ impl Log {
         &self,
         local: &ServingNode,
         found: &ResolvedPartition,
-        (batches, transaction): (Bytes, Option<&Transaction>),
+        NewBatches { batches, transaction, expected }: NewBatches<'_>,
         source: Source,
         refused_for: Duration,
     ) -> Result<Queued, BrokerError> {
@@ -178,6 +188,8 @@ impl Log {
         }
         if let Some(run) = producer {
             local.metadata().check_issued(run.producer).await?;
+        } else if expected.is_some() {
+            return Err(conditional::producer_missing());
         }
         let begins = check_batches(&handle.group, transaction, &summaries)?;
         let (reply, answer) = oneshot::channel();
@@ -190,10 +202,14 @@ impl Log {
             max_timestamp,
             producer,
             begins,
+            expected,
             reply,
         };
         WriteQueue::of(&handle).queue(item, refused_for)?;
-        WriteQueue::of(&handle).traffic.add_produced(records, bytes);
+        // Conflicts are frequent, so a conditional append counts only when it is stored.
+        if expected.is_none() {
+            WriteQueue::of(&handle).traffic.add_produced(records, bytes);
+        }
         let (timeout, started) = (limits::LEADER_CALL_TIMEOUT, tokio::time::Instant::now());
         let latencies = Arc::clone(&self.latencies);
         let first_offset =

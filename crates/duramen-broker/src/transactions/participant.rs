@@ -19,7 +19,7 @@ use crate::forward::values::{Membership, TransactionCall};
 use crate::groups::shard::Shard;
 use crate::limits;
 use crate::log::fetch::PartitionName;
-use crate::log::produce::{Joined, Source};
+use crate::log::produce::{Joined, NewBatches, Source};
 use crate::pace::Pace;
 
 impl Transactions {
@@ -67,7 +67,7 @@ impl Transactions {
         batches: Bytes,
     ) -> Result<(), BrokerError> {
         let found = local.find_by_id(id)?;
-        let batches = (batches, Some(transaction));
+        let batches = NewBatches { batches, transaction: Some(transaction), expected: None };
         let queued = self.log.queue(local, &found, batches, Source::Node, Duration::ZERO).await?;
         queued.answer().await.map(drop)
     }

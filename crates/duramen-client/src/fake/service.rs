@@ -1,6 +1,7 @@
 //! The gRPC services of a fake node.
 
 mod admin;
+mod append;
 
 use std::sync::Arc;
 
@@ -247,6 +248,10 @@ impl LogService for FakeNode {
 
     async fn produce(&self, _request: Request<v1::ProduceRequest>) -> Reply<v1::ProduceResponse> {
         Err(Status::unimplemented("the client uses streams"))
+    }
+
+    async fn append(&self, request: Request<v1::AppendRequest>) -> Reply<v1::AppendResponse> {
+        self.serve_append(request.into_inner()).await
     }
 
     async fn produce_stream(

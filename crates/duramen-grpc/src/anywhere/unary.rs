@@ -29,6 +29,8 @@ pub(super) enum Kind {
     Changing,
     /// Changes state, can be repeated, and has records.
     Large,
+    /// Has records. Only the client repeats it, because it must know of every attempt.
+    Append,
     Offsets,
     Groups,
 }
@@ -49,6 +51,7 @@ impl Kind {
             | "GroupService/DeleteGroup"
             | "GroupService/RemoveMember" => Self::Changing,
             "BackupService/RestorePartition" | "GroupService/CommitWithOutputs" => Self::Large,
+            "LogService/Append" => Self::Append,
             "LogService/ListOffsets" => Self::Offsets,
             "GroupService/ListGroups" => Self::Groups,
             _ => return None,
@@ -72,7 +75,7 @@ impl Unary<'_> {
     ) -> Result<Charged<Encoded>, Status> {
         let (session, account) = (session_of(request.extensions()), Account::of(&request));
         let (bytes_max, weight) = match kind {
-            Kind::Large => (limits::BATCH_REQUEST_BYTES_MAX, 1),
+            Kind::Large | Kind::Append => (limits::BATCH_REQUEST_BYTES_MAX, 1),
             Kind::Offsets => (limits::SMALL_REQUEST_BYTES_MAX, MEMORY_PER_BYTE),
             _ => (limits::SMALL_REQUEST_BYTES_MAX, 1),
         };
@@ -113,7 +116,9 @@ impl Unary<'_> {
                 }
                 ErrorCode::NotLeader | ErrorCode::Unavailable => {}
                 ErrorCode::ShuttingDown if leader.is_some() => {}
-                ErrorCode::UnknownOutcome if kind != Kind::Changing => lost = Some(failed.clone()),
+                ErrorCode::UnknownOutcome if !matches!(kind, Kind::Changing | Kind::Append) => {
+                    lost = Some(failed.clone());
+                }
                 // These claim that the call had no effect, which a lost attempt may have had.
                 ErrorCode::ShuttingDown | ErrorCode::Overloaded | ErrorCode::DiskFull
                     if kind == Kind::Large =>

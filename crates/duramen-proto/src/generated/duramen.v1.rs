@@ -2168,6 +2168,43 @@ pub struct ProduceAck {
     #[prost(uint32, tag = "8")]
     pub replicas: u32,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AppendRequest {
+    /// The partition, the records and their producer. `correlation_id` is ignored.
+    #[prost(message, optional, tag = "1")]
+    pub produce: ::core::option::Option<ProduceRequest>,
+    /// Required: the offset that the first record must get, which is the offset up to which the caller
+    /// has read. If the partition ends before it, the call fails with OFFSET_OUT_OF_RANGE, and the
+    /// error's `high_watermark` is the end.
+    #[prost(uint64, optional, tag = "2")]
+    pub expected_offset: ::core::option::Option<u64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AppendResponse {
+    #[prost(oneof = "append_response::Result", tags = "1, 2")]
+    pub result: ::core::option::Option<append_response::Result>,
+}
+/// Nested message and enum types in `AppendResponse`.
+pub mod append_response {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Result {
+        /// The records are stored once, from `expected_offset` on.
+        #[prost(message, tag = "1")]
+        Stored(super::ProduceAck),
+        /// No attempt of this request is stored, and none will be. Its sequence numbers are unused, so
+        /// the producer's next request starts with the same one.
+        #[prost(message, tag = "2")]
+        Conflict(super::AppendConflict),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AppendConflict {
+    /// The committed end of the partition, which is after `expected_offset`. It counts the offsets
+    /// that Fetch skips, and those that open transactions hold back. Fetch until `next_offset` has
+    /// reached it before you decide again.
+    #[prost(uint64, tag = "1")]
+    pub end_offset: u64,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FetchPosition {
     #[prost(oneof = "fetch_position::Position", tags = "1, 2, 3, 4")]
@@ -2543,6 +2580,34 @@ pub mod log_service_client {
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.LogService", "ProduceStream"));
             self.inner.streaming(req, path, codec).await
+        }
+        /// Like Produce, but stores the records only if the partition ends at `expected_offset`. A
+        /// conflict is a response and not an error, so always check the result. Needs feature level 14.
+        ///
+        /// The records need a producer id. After a timeout or a lost connection, repeat the same request
+        /// within five minutes: it returns `stored` if any attempt was stored. Send a producer's next
+        /// request to the partition only after this one has a result. If you give up without one, continue
+        /// with a new producer id.
+        pub async fn append(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AppendRequest>,
+        ) -> std::result::Result<tonic::Response<super::AppendResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::AnyCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.LogService/Append",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.LogService", "Append"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Reads from one partition, up to the high watermark. Waits up to `max_wait_ms` for data.
         /// A node that does not lead the partition ignores `min_bytes`.

@@ -1843,6 +1843,20 @@ pub mod log_service_server {
             tonic::Response<Self::ProduceStreamStream>,
             tonic::Status,
         >;
+        /// Like Produce, but stores the records only if the partition ends at `expected_offset`. A
+        /// conflict is a response and not an error, so always check the result. Needs feature level 14.
+        ///
+        /// The records need a producer id. After a timeout or a lost connection, repeat the same request
+        /// within five minutes: it returns `stored` if any attempt was stored. Send a producer's next
+        /// request to the partition only after this one has a result. If you give up without one, continue
+        /// with a new producer id.
+        async fn append(
+            &self,
+            request: tonic::Request<crate::v1::AppendRequest>,
+        ) -> std::result::Result<
+            tonic::Response<crate::v1::AppendResponse>,
+            tonic::Status,
+        >;
         /// Reads from one partition, up to the high watermark. Waits up to `max_wait_ms` for data.
         /// A node that does not lead the partition ignores `min_bytes`.
         async fn fetch(
@@ -2112,6 +2126,51 @@ pub mod log_service_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.LogService/Append" => {
+                    #[allow(non_camel_case_types)]
+                    struct AppendSvc<T: LogService>(pub Arc<T>);
+                    impl<
+                        T: LogService,
+                    > tonic::server::UnaryService<crate::v1::AppendRequest>
+                    for AppendSvc<T> {
+                        type Response = crate::v1::AppendResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<crate::v1::AppendRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as LogService>::append(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AppendSvc(inner);
+                        let codec = crate::unary::AnyCodec;
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(crate::unary::handler(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

@@ -149,6 +149,13 @@ impl LogService for Reader {
         Err(served_directly())
     }
 
+    async fn append(
+        &self,
+        _: Request<v1::AppendRequest>,
+    ) -> Result<Response<v1::AppendResponse>, Status> {
+        self.took()
+    }
+
     async fn fetch(
         &self,
         _: Request<v1::FetchRequest>,

@@ -18,3 +18,11 @@ async fn sessions_and_strict_leases_are_refused_below_feature_level_twelve() {
         assert!(error.message.contains("needs feature level 12"), "{error:?}");
     }
 }
+
+#[tokio::test]
+async fn conditional_append_is_refused_below_feature_level_fourteen() {
+    let node = GrpcNode::on(Node::at_level(Mode::Enforce, FeatureLevel::THIRTEEN).await).await;
+    let result = node.admin.call::<()>("Log/Append", append(record(1))).await;
+    let error = typed(&result.unwrap_err());
+    assert!(error.message.contains("needs feature level 14"), "{error:?}");
+}

@@ -65,6 +65,7 @@ fn topics() -> Vec<Row> {
         ),
         row("Log/Produce", &[(Write, TOPIC)], produce(record(1))),
         row("Log/ProduceStream", &[(Write, TOPIC)], produce(record(1))),
+        row("Log/Append", &[(Write, TOPIC)], append(record(1))).failing(Code::InvalidArgument),
         row("Log/Fetch", &[(Read, TOPIC)], fetch()),
         row("Log/FetchStream", &[(Read, TOPIC)], follow()),
         row("Log/SharedFetch", &[(Read, TOPIC)], shared_fetches::start(1, "orders", 1 << 20)),

@@ -20,6 +20,7 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use tokio::time::Instant;
 
+use super::condition::{self, Rejection};
 use super::gathering::{self, Gathering};
 use super::overlay::{Overlay, Verdict};
 use super::{ProduceItem, QueuedBytes};
@@ -145,6 +146,9 @@ impl Actor {
         if let Some(batch) = item.producer {
             let check = self.group.check_producer(&batch, self.overlay.producers());
             match self.overlay.judge(&batch, check) {
+                Verdict::Propose if item.expected.is_some() => {
+                    self.overlay.proposed_conditionally(&batch);
+                }
                 Verdict::Propose => self.overlay.proposed(&batch),
                 // The first attempt may still be committed.
                 Verdict::InFlight => {
@@ -163,6 +167,9 @@ impl Actor {
 
     fn answer_appended(&mut self, item: ProduceItem, check: Check, term: Term) {
         let error = match (check, item.producer) {
+            (Check::Duplicate(offset), _) if item.expected.is_some_and(|it| it != offset) => {
+                condition::sequence_in_use(offset)
+            }
             (Check::Duplicate(base_offset), _) => {
                 return self.answer_duplicate(item, base_offset, term);
             }
@@ -239,7 +246,11 @@ impl Actor {
         let payload = gathering::payload(&mut items);
         let summaries =
             items.iter_mut().flat_map(|item| std::mem::take(&mut item.summaries)).collect();
-        let proposal = Proposal::Batches(Batches { payload, summaries, records, max_timestamp });
+        let batches = Batches { payload, summaries, records, max_timestamp };
+        let proposal = match gathering::expected_offset(&items) {
+            Some(expected) => Proposal::BatchesAt(expected, Box::new(batches)),
+            None => Proposal::Batches(batches),
+        };
         let (term, number) = (self.term, self.next_number);
         self.next_number += 1;
         let to_begin = items.iter_mut().filter_map(|item| item.begins.take().map(|it| *it));
@@ -290,6 +301,14 @@ impl Actor {
                     let answer = produced(&self.group, entry.term, place, applied.append_time);
                     base_offset = base_offset.saturating_add(u64::from(records));
                     self.answer(item, Ok(answer));
+                }
+            }
+            Ok(applied) if let Some(expected) = gathering::expected_offset(&entry.items) => {
+                let log_start_offset = self.group.progress().borrow().log_start_offset;
+                let rejection = Rejection { expected, end: applied.base_offset, log_start_offset };
+                for item in entry.items {
+                    let check = item.producer.map(|batch| self.group.check_producer(&batch, 0));
+                    self.answer(item, Err(rejection.error(check)));
                 }
             }
             outcome => {

@@ -2,6 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use duramen_raft::BatchSummary;
+use duramen_types::Offset;
 
 use super::ProduceItem;
 use crate::limits;
@@ -41,12 +42,10 @@ impl Gathering {
     pub(super) fn add(&mut self, item: ProduceItem) {
         debug_assert!(self.has_room(), "a request was added to a full entry");
         let bytes = self.bytes.saturating_add(item.bytes);
-        // The end of a transaction can make the log reject an entry. Producers without sequence
-        // numbers must not be affected, because their retries would be stored out of order.
         let fits = self
             .items
             .first()
-            .is_none_or(|first| bytes <= limits::ENTRY_BYTES && kind(first) == kind(&item));
+            .is_none_or(|first| bytes <= limits::ENTRY_BYTES && may_share(first, &item));
         match self.records.checked_add(item.records) {
             Some(records) if fits => {
                 (self.bytes, self.records) = (bytes, records);
@@ -71,6 +70,18 @@ impl Gathering {
         let taken = std::mem::take(self);
         taken.items.into_iter().chain(taken.carried)
     }
+}
+
+/// Whether two requests may be in one entry. A condition or the end of a transaction can make the
+/// log reject an entry. Producers without sequence numbers must not be affected, because their
+/// retries would be stored out of order.
+fn may_share(first: &ProduceItem, next: &ProduceItem) -> bool {
+    first.expected.is_none() && next.expected.is_none() && kind(first) == kind(next)
+}
+
+/// Returns the condition of an entry. A request with a condition is the only one of its entry.
+pub(super) fn expected_offset(items: &[ProduceItem]) -> Option<Offset> {
+    items.first()?.expected
 }
 
 /// What all batches of an entry must agree on. Those of a request always do.
@@ -118,6 +129,7 @@ mod tests {
             max_timestamp: Timestamp::MIN,
             producer: None,
             begins: None,
+            expected: None,
             reply,
         }
     }
@@ -201,6 +213,24 @@ mod tests {
         let (items, records) = gathering.take();
         assert_eq!((items.len(), records), (2, u32::MAX - 1));
         assert_eq!(gathering.take().1, 2);
+    }
+
+    #[test]
+    fn conditional_request_has_its_own_entry() {
+        let offset = Some(Offset::new(7));
+        let mut gathering = Gathering::default();
+        let mut entries = Vec::new();
+        for expected in [None, None, offset, offset, None] {
+            if !gathering.has_room() {
+                entries.push(gathering.take().0);
+            }
+            gathering.add(ProduceItem { expected, ..item(1, 1) });
+        }
+        while !gathering.is_empty() {
+            entries.push(gathering.take().0);
+        }
+        let found: Vec<_> = entries.iter().map(|it| (it.len(), expected_offset(it))).collect();
+        assert_eq!(found, [(2, None), (1, offset), (1, offset), (1, None)]);
     }
 
     #[test]

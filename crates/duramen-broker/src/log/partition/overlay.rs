@@ -10,7 +10,7 @@ use duramen_types::{ProducerEpoch, ProducerId, Sequence};
 pub(super) enum Verdict {
     /// It is the next batch: propose it.
     Propose,
-    /// The same batch is already in flight, and its outcome is unknown.
+    /// The same batch, or a conditional one before it, is in flight, and its outcome is unknown.
     InFlight,
     /// The result depends on the batches that the producer has appended.
     Appended(Check),
@@ -23,6 +23,9 @@ struct Pending {
     epoch: ProducerEpoch,
     next: Sequence,
     entries: u32,
+    /// Whether the last batch has a condition. If that fails, the log would also reject the entry of
+    /// the producer's next batch, which other producers may share.
+    is_conditional: bool,
 }
 
 /// Producers with entries in flight. Cleared when the leader changes.
@@ -46,6 +49,12 @@ impl Overlay {
                 Verdict::Appended(appended)
             };
         };
+        if pending.is_conditional {
+            return match appended {
+                Check::Duplicate(_) | Check::Fenced { .. } => Verdict::Appended(appended),
+                _ => Verdict::InFlight,
+            };
+        }
         if pending.epoch != batch.epoch {
             let newer = batch.epoch > pending.epoch && batch.base_sequence == Sequence::ZERO;
             return if newer { Verdict::Propose } else { Verdict::Appended(appended) };
@@ -67,10 +76,19 @@ impl Overlay {
             epoch: batch.epoch,
             next,
             entries: 0,
+            is_conditional: false,
         });
         pending.epoch = batch.epoch;
         pending.next = next;
         pending.entries += 1;
+    }
+
+    /// Like [`Self::proposed`], but no batch of the producer may follow until this one is settled.
+    pub(super) fn proposed_conditionally(&mut self, batch: &BatchId) {
+        self.proposed(batch);
+        if let Some(pending) = self.pending.get_mut(&batch.producer) {
+            pending.is_conditional = true;
+        }
     }
 
     pub(super) fn settled(&mut self, batch: &BatchId) {
@@ -120,6 +138,20 @@ mod tests {
         overlay.settled(&batch(0, 0));
         overlay.settled(&batch(0, 10));
         assert_eq!(overlay.judge(&batch(0, 20), Check::Next), Verdict::Propose);
+    }
+
+    #[test]
+    fn no_batch_follows_a_conditional_one_in_flight() {
+        let mut overlay = Overlay::default();
+        overlay.proposed_conditionally(&batch(0, 0));
+        assert_eq!(overlay.judge(&batch(0, 0), Check::Next), Verdict::InFlight);
+        assert_eq!(overlay.judge(&batch(0, 10), Check::UnknownProducer), Verdict::InFlight);
+        assert_eq!(overlay.judge(&batch(1, 0), Check::Next), Verdict::InFlight);
+        let duplicate = Check::Duplicate(duramen_types::Offset::ZERO);
+        assert_eq!(overlay.judge(&batch(0, 0), duplicate), Verdict::Appended(duplicate));
+        // After a conflict, the sequence number is still the next one.
+        overlay.settled(&batch(0, 0));
+        assert_eq!(overlay.judge(&batch(0, 0), Check::Next), Verdict::Propose);
     }
 
     #[test]
