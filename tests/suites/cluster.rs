@@ -5,6 +5,7 @@
 //! `DURAMEN_REPLAY_POINTS`, `DURAMEN_COMPACTION_MB` and `DURAMEN_LIFE_ROUNDS` make them larger.
 
 mod addresses;
+mod appends;
 mod balance;
 mod bench;
 mod command_line;

@@ -9,6 +9,8 @@
 //!   the default.
 //! - If a delivery fails, its error tells whether the record may have been stored:
 //!   [`ErrorKind::UnknownOutcome`].
+//! - An [`Appender`] stores records only if their partition ends at the expected offset. After a
+//!   conflict, they are not stored and never will be.
 //! - A consumer returns every record of its partitions exactly once and in order, even if leaders
 //!   change or connections are lost. The checksum of every batch is verified.
 //! - Memory is limited: `send` waits if too many records are in flight, and a consumer fetches only
@@ -33,6 +35,7 @@
 #![warn(unnameable_types)]
 
 mod admin;
+mod append;
 mod client;
 mod cluster;
 mod consumer;
@@ -73,6 +76,7 @@ pub use admin::{
     Admin, ClusterDescription, ConfigEntry, Finalized, NewTopic, NodeDescription, NodeHealth,
     PartitionDescription, ReplacementDescription, ReplicaMove, TopicDescription,
 };
+pub use append::{AppendOutcome, Appender};
 pub use bytes::Bytes;
 pub use client::Client;
 pub use consumer::{

@@ -1,5 +1,6 @@
 //! Transactions, with requests in an order that no correct network and client would produce.
 
+mod appends;
 mod rounds;
 
 use std::fmt::Debug;
