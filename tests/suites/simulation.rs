@@ -113,6 +113,15 @@ fn transactions_are_atomic_and_compaction_keeps_the_last_values() {
 
 #[test]
 #[ignore = "long"]
+fn answers_to_conditional_appends_match_the_log_under_faults() {
+    let events = reach(1, &["--appends"], &[]);
+    for answer in ["stored", "in_conflict", "beyond_the_end", "unknown"] {
+        assert!(events[format!("appends_{answer}")].as_u64() > Some(0), "{answer}: {events}");
+    }
+}
+
+#[test]
+#[ignore = "long"]
 fn features_meet_without_a_loss_while_settings_change() {
     for seed in [2, 3] {
         let outcome: serde_json::Value = simulate(seed, &["--mixed", "--json"]).parse().unwrap();

@@ -3,7 +3,8 @@
 //! A test harness records in a [`History`] what its clients requested and received, along with
 //! other observations of the cluster. [`check`] then reports every event that a correct log could
 //! not have produced. The rules are those of Jepsen's Kafka checker (`jepsen/tests/kafka.clj`),
-//! extended by our own. Queues have their own history and rules, in [`queue`].
+//! extended by our own. Queues have their own history and rules, in [`queue`], and so have
+//! conditional appends, in [`appends`].
 //!
 //! ```text
 //! clients ──invoke, complete──▶ ┌─────────┐
@@ -35,6 +36,7 @@
 //! ```
 
 mod anomaly;
+pub mod appends;
 mod check;
 mod event;
 mod group;

@@ -2,6 +2,7 @@
 
 mod admin;
 mod amqp;
+mod appends;
 mod backlog;
 mod clouds;
 mod consumer;

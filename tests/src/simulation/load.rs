@@ -33,6 +33,8 @@ pub enum Load {
     ServiceBus,
     /// The nodes enforce permissions, and users try to write with and without them.
     Rights,
+    /// Writers race with conditional appends, beside a producer without conditions.
+    Appends,
     /// Settings change while many features are in use. Scenes aim faults at the changes.
     Mixed,
     /// An operator administers unequal nodes while each in turn is missing.
@@ -54,6 +56,7 @@ impl Load {
         Self::Amqp,
         Self::ServiceBus,
         Self::Rights,
+        Self::Appends,
         Self::Mixed,
         Self::DifferentNodes,
     ];
@@ -74,6 +77,7 @@ impl Load {
             Self::Amqp => "amqp",
             Self::ServiceBus => "servicebus",
             Self::Rights => "rights",
+            Self::Appends => "appends",
             Self::Mixed => "mixed",
             Self::DifferentNodes => "different-nodes",
         }
@@ -115,6 +119,7 @@ impl Load {
             | Self::Amqp
             | Self::ServiceBus
             | Self::Rights => FeatureLevel::THIRTEEN,
+            Self::Appends => FeatureLevel::FOURTEEN,
             Self::Mixed | Self::DifferentNodes => FeatureLevel::NEWEST,
         }
     }

@@ -38,6 +38,9 @@ pub(crate) const DEAD_TASKS: &str = "dead-tasks";
 /// The topics of [`Load::Rights`].
 pub(crate) const GUARDED: [&str; 3] = ["guarded-0", "guarded-1", "guarded-2"];
 
+/// The topic of [`Load::Appends`]. It has one partition.
+pub(crate) const EVENTS: &str = "appended-events";
+
 /// The topic on which progress is measured while a node is sick.
 pub(crate) const PROBES: &str = "probes";
 
@@ -154,6 +157,9 @@ impl Plan {
         }
         if self.sickness.is_some() || topics.is_empty() {
             topics.push(TopicPlan::new(PROBES, 3));
+        }
+        if self.has(Load::Appends) {
+            topics.push(self.draw_topic(rng, EVENTS, 1).keeping_all());
         }
         self.topics = topics;
     }
