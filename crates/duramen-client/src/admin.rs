@@ -6,6 +6,7 @@ pub(crate) mod groups;
 mod moves;
 mod nodes;
 mod partitions;
+pub(crate) mod ranges;
 pub(crate) mod security;
 pub(crate) mod transactions;
 

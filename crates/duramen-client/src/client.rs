@@ -1,15 +1,17 @@
 //! The client. One per process and cluster is enough, and it is cheap to clone.
 
+use std::ops::RangeBounds;
 use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_env::Env;
 use duramen_env::panics::lock;
-use duramen_types::{ClusterId, ProducerId};
+use duramen_types::{ClusterId, Offset, PartitionId, ProducerId};
 
 use crate::admin::Admin;
 use crate::admin::backup::BackupAdmin;
 use crate::admin::groups::{GroupAdmin, GroupSubscription};
+use crate::admin::ranges::wanted;
 use crate::admin::security::SecurityAdmin;
 use crate::cluster::Cluster;
 use crate::copy::CopyJob;
@@ -59,7 +61,7 @@ impl Client {
             None => env,
         };
         let cluster = Arc::new(Cluster::new(env, options));
-        let answer = cluster.describe_cluster().await?;
+        let answer = cluster.describe_cluster().await.map_err(suspect_port)?;
         if let Some(outage) = answer.lost_majority() {
             tracing::warn!("{outage}");
         }
@@ -227,13 +229,30 @@ impl Client {
         range: impl Into<TimeRange>,
     ) -> Result<u64, ClientError> {
         let job = Box::pin(CopyJob::new(self.clone(), id, from, to)).await?;
-        Box::pin(job.run(range.into())).await
+        Box::pin(job.run(range.into(), None)).await
+    }
+
+    /// Like [`copy`](Self::copy), with a range of offsets for each partition to copy.
+    ///
+    /// # Errors
+    /// Those of `copy` and of [`Admin::resolve_offsets`].
+    pub async fn copy_offsets<R: RangeBounds<Offset>>(
+        &self,
+        id: &str,
+        from: &str,
+        to: &str,
+        offsets: impl IntoIterator<Item = (PartitionId, R)>,
+    ) -> Result<u64, ClientError> {
+        let offsets = wanted(offsets)?;
+        let job = Box::pin(CopyJob::new(self.clone(), id, from, to)).await?;
+        Box::pin(job.run(TimeRange::default(), Some(offsets))).await
     }
 
     /// Starts a replay of a range of a topic with the name `GROUP.replay.ID`, or resumes it if it
     /// was started before. Partitions that were added since are replayed up to their current end.
     ///
     /// # Errors
+    /// [`ClientError::OffsetOutOfRange`] if the start is after the end of each partition;
     /// [`ClientError::UnknownTopic`], [`ClientError::InvalidOption`], [`ClientError::Refused`], or
     /// a timeout.
     pub async fn replay(
@@ -243,6 +262,34 @@ impl Client {
         topic: &str,
         options: ReplayOptions,
     ) -> Result<ReplayJob, ClientError> {
-        ReplayJob::new(Arc::clone(&self.cluster), (group, id, topic), options).await
+        ReplayJob::new(Arc::clone(&self.cluster), (group, id, topic), options, None).await
     }
+
+    /// Like [`replay`](Self::replay), with a range of offsets for each partition to replay.
+    ///
+    /// # Errors
+    /// Those of `replay` and of [`Admin::resolve_offsets`].
+    pub async fn replay_offsets<R: RangeBounds<Offset>>(
+        &self,
+        group: &str,
+        id: &str,
+        topic: &str,
+        offsets: impl IntoIterator<Item = (PartitionId, R)>,
+        records_per_second: Option<u32>,
+    ) -> Result<ReplayJob, ClientError> {
+        let offsets = wanted(offsets)?;
+        let partitions = Some(offsets.keys().copied().collect());
+        let options = ReplayOptions { partitions, records_per_second, ..ReplayOptions::default() };
+        ReplayJob::new(Arc::clone(&self.cluster), (group, id, topic), options, Some(offsets)).await
+    }
+}
+
+/// Names the likely cause if a seed accepts connections, but never answers a call.
+fn suspect_port(mut error: ClientError) -> ClientError {
+    if let ClientError::Timeout { maybe_done: true, last: Some(last), .. } = &mut error
+        && let ClientError::Connection { reason, .. } = Arc::make_mut(last)
+    {
+        *reason = format!("{reason}; is this a node's port for gRPC, by default 7650?").into();
+    }
+    error
 }

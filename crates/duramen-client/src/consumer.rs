@@ -2,6 +2,9 @@
 
 pub(crate) mod fetcher;
 mod growth;
+pub(crate) mod idle;
+#[cfg(feature = "json")]
+mod json;
 mod options;
 mod record;
 pub(crate) mod slot;

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 use futures::{StreamExt as _, TryStreamExt as _};
 
+use crate::admin::ranges::Wanted;
 use crate::transfer::{Doubt, Job, Progress, Target, Transfer};
 use crate::{
     Client, ClientError, ConsumerOptions, GroupAdmin, GroupOffset, NamedPartition, PartitionId,
@@ -46,14 +47,26 @@ impl CopyJob {
         Ok(Self { client, groups, group, fence, source, target })
     }
 
-    /// Returns the number of records that all runs have copied.
-    pub(crate) async fn run(self, times: TimeRange) -> Result<u64, ClientError> {
+    /// Returns the number of records that all runs have copied. With `offsets`, other partitions are
+    /// not copied.
+    pub(crate) async fn run(
+        self,
+        times: TimeRange,
+        offsets: Option<Wanted>,
+    ) -> Result<u64, ClientError> {
         let checkpoints = self.load().await?;
         // The first run may have saved only some of the partitions.
         let times = checkpoints.values().next().map_or(times, |saved| saved.times);
         let all = self.source.partitions.iter().map(|partition| partition.id);
         let missing: Vec<_> = all.filter(|id| !checkpoints.contains_key(id)).collect();
         let mut planned = self.plan(&missing, times).await?;
+        if let Some(mut offsets) = offsets {
+            offsets.retain(|partition, _| !checkpoints.contains_key(partition));
+            self.restrict(&mut planned, offsets).await?;
+        }
+        if !planned.is_empty() {
+            self.commit(&planned).await?;
+        }
         planned.extend(checkpoints.into_values());
         futures::stream::iter(planned)
             .map(|checkpoint| self.copy_partition(checkpoint))
@@ -80,7 +93,7 @@ impl CopyJob {
         Ok(checkpoints)
     }
 
-    /// Creates and saves the first checkpoints of partitions.
+    /// Creates the first checkpoints of partitions.
     async fn plan(
         &self,
         partitions: &[PartitionId],
@@ -109,8 +122,26 @@ impl CopyJob {
                 copied: 0,
             });
         }
-        self.commit(&checkpoints).await?;
         Ok(checkpoints)
+    }
+
+    /// Limits new checkpoints to these offsets.
+    async fn restrict(
+        &self,
+        planned: &mut [Checkpoint],
+        offsets: Wanted,
+    ) -> Result<(), ClientError> {
+        let mut ranges = BTreeMap::new();
+        if !offsets.is_empty() {
+            ranges = self.client.admin().resolve_offsets(&self.source.name, offsets).await?;
+        }
+        for checkpoint in planned {
+            let nothing = checkpoint.end..checkpoint.end;
+            let range = ranges.remove(&checkpoint.partition).unwrap_or(nothing);
+            checkpoint.next = range.start;
+            checkpoint.end = range.end;
+        }
+        Ok(())
     }
 
     async fn commit(&self, checkpoints: &[Checkpoint]) -> Result<(), ClientError> {

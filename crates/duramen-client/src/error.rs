@@ -102,7 +102,10 @@ pub enum ClientError {
         current: Option<TopicId>,
     },
     /// The partition does not contain the requested position.
-    #[error("offset {offset} of {topic}-{partition} is out of range")]
+    #[error(
+        "offset {offset} of {topic}-{partition} is out of range{}",
+        valid_range(*log_start_offset, *high_watermark)
+    )]
     OffsetOutOfRange {
         /// The topic.
         topic: Arc<str>,
@@ -343,6 +346,12 @@ impl ClientError {
             _ => None,
         }
     }
+}
+
+/// Formats the offsets of a partition as the suffix of an error's text.
+fn valid_range(start: Option<Offset>, end: Option<Offset>) -> String {
+    let (Some(start), Some(end)) = (start, end) else { return String::new() };
+    format!(": the partition starts at {start} and ends at {end}")
 }
 
 /// Formats an optional cause as the suffix of an error's text.

@@ -3,6 +3,7 @@
 mod close;
 mod core;
 mod event;
+mod idle;
 mod keyed;
 mod lease;
 mod member;
@@ -102,6 +103,9 @@ pub struct GroupConsumer {
     last: Option<(TopicPartition, u64, Offset)>,
     member: Option<TaskHandle<()>>,
     listener: Option<TaskHandle<()>>,
+    /// Looks for subscribed topics that do not exist.
+    topic_check: Option<TaskHandle<()>>,
+    created: Instant,
 }
 
 #[derive(Debug)]
@@ -133,7 +137,8 @@ impl GroupConsumer {
         let group: Arc<str> = Arc::from(group);
         let explicit = options.processing == Processing::Explicit;
         let waker = Arc::new(AtomicWaker::new());
-        let events = Arc::new(EventQueue::default());
+        let events = Arc::new(EventQueue::new(Arc::clone(&group)));
+        let mut topics = subscription.topics.clone();
         let terms = Terms::new(Arc::clone(&cluster), &options);
         let core = Core::new(NewCore {
             group: Arc::clone(&group),
@@ -149,9 +154,14 @@ impl GroupConsumer {
         });
         let shared = Arc::new(Shared::new(core, terms, waker));
         let backoff = Backoff::default();
-        let member = Member { shared: Arc::clone(&shared), group, backoff, redirects: 0 };
+        let member = Member {
+            shared: Arc::clone(&shared),
+            group: Arc::clone(&group),
+            backoff,
+            redirects: 0,
+        };
         let member = cluster.env.tasks.critical("client-group-member", member.run());
-        let consumer = Self {
+        let mut consumer = Self {
             shared,
             explicit,
             events: GroupEvents(events),
@@ -161,8 +171,16 @@ impl GroupConsumer {
             last: None,
             member: Some(member),
             listener: None,
+            topic_check: None,
+            created: Instant::now(),
         };
         consumer.until_joined(&cluster).await?;
+        let assigned = consumer.assignment();
+        topics.retain(|topic| assigned.iter().all(|it| *it.topic != **topic));
+        if !topics.is_empty() {
+            let check = idle::warn_of_missing(Arc::clone(&cluster), group, topics);
+            consumer.topic_check = Some(cluster.env.tasks.request("client-group-topics", check));
+        }
         Ok(consumer)
     }
 

@@ -100,9 +100,14 @@ impl Monitor {
         self.connection_failures.add(result.is_err().into());
         let mut connections = self.connections();
         let before = connections.reachable.insert(Arc::clone(address), result.is_ok());
-        if before != Some(result.is_ok())
-            && let Some(events) = &connections.events
-        {
+        if before == Some(result.is_ok()) {
+            return;
+        }
+        match result {
+            Ok(()) => tracing::info!("connected to {address}"),
+            Err(error) => tracing::info!("{error}"),
+        }
+        if let Some(events) = &connections.events {
             let address = Arc::clone(address);
             drop(events.send(match result {
                 Ok(()) => ConnectionEvent::Connected { address },

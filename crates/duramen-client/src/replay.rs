@@ -5,6 +5,7 @@
 //! the partition has grown.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,11 +14,12 @@ use duramen_types::{Offset, PartitionId, TopicId};
 use tokio::time::Instant;
 
 use crate::admin::groups::{GroupAdmin, GroupOffset, NamedPartition};
-use crate::cluster::Cluster;
+use crate::admin::ranges::{Wanted, out_of_range};
+use crate::cluster::{Cluster, PinnedTopic};
 use crate::offset_metadata::{field, format_times, parse_times};
 use crate::{
-    ClientError, Consumer, ConsumerOptions, ConsumerRecord, End, OutOfRange, Start, TimeRange,
-    limits,
+    Admin, ClientError, Consumer, ConsumerOptions, ConsumerRecord, End, OutOfRange, Start,
+    TimeRange, limits,
 };
 
 /// Prefix of the end offset in the metadata of committed offsets.
@@ -44,6 +46,24 @@ impl Default for ReplayOptions {
 }
 
 impl ReplayOptions {
+    fn validate(&self) -> Result<(), ClientError> {
+        if self.records_per_second == Some(0) {
+            let rule = "must be at least 1; omit it for no limit";
+            return Err(ClientError::InvalidOption { option: "records_per_second", rule });
+        }
+        let is_reversed = match (self.from, self.to) {
+            (Start::Offset(from), Start::Offset(to)) => from > to,
+            (Start::Timestamp(from), Start::Timestamp(to)) => from > to,
+            (Start::Last(from), Start::Last(to)) => from < to,
+            _ => false,
+        };
+        if is_reversed {
+            let rule = "must not be before `from`";
+            return Err(ClientError::InvalidOption { option: "to", rule });
+        }
+        Ok(())
+    }
+
     fn times(&self) -> TimeRange {
         let time = |position: Start| match position {
             Start::Timestamp(timestamp) => Some(timestamp),
@@ -89,11 +109,9 @@ impl ReplayJob {
         cluster: Arc<Cluster>,
         (group, id, topic): (&str, &str, &str),
         options: ReplayOptions,
+        offsets: Option<Wanted>,
     ) -> Result<Self, ClientError> {
-        if options.records_per_second == Some(0) {
-            let rule = "must be at least 1; omit it for no limit";
-            return Err(ClientError::InvalidOption { option: "records_per_second", rule });
-        }
+        options.validate()?;
         let admin = GroupAdmin::new(Arc::clone(&cluster));
         let name = format!("{group}.replay.{id}");
         let pinned = cluster.pin_topic(topic).await?;
@@ -105,20 +123,19 @@ impl ReplayJob {
         let fresh: Vec<PartitionId> =
             partitions.into_iter().filter(|id| !ranges.contains_key(id)).collect();
         if !fresh.is_empty() {
-            let ask = |start| fresh.iter().map(|id| (*id, start)).collect::<BTreeMap<_, _>>();
-            let from = times.since.map_or(options.from, Start::Timestamp);
-            let to = if times.until.is_some() { Start::Last(0) } else { options.to };
-            let from = cluster.list_offsets(&pinned, &ask(from)).await?;
-            let to = cluster.list_offsets(&pinned, &ask(to)).await?;
+            let planned = match offsets {
+                Some(mut offsets) => {
+                    offsets.retain(|partition, _| fresh.contains(partition));
+                    Admin::new(Arc::clone(&cluster)).resolve_offsets(topic, offsets).await?
+                }
+                None => plan(&cluster, &pinned, &fresh, &options, saved_times).await?,
+            };
             let mut begin = Vec::new();
-            for id in &fresh {
-                let (Some(from), Some(to)) = (from.get(id), to.get(id)) else { continue };
-                let end = to.offset.min(to.high_watermark);
-                let from = from.offset.clamp(from.log_start_offset.min(end), end);
-                ranges.insert(*id, (from, end));
+            for (id, Range { start, end }) in planned {
+                ranges.insert(id, (start, end));
                 let (topic, topic_id) = (Arc::clone(&pinned.name), pinned.id);
-                let partition = NamedPartition { topic, topic_id, partition: *id };
-                begin.push(offset(partition, from, end, times));
+                let partition = NamedPartition { topic, topic_id, partition: id };
+                begin.push(offset(partition, start, end, times));
             }
             let refused = admin.commit(&name, &begin, None).await?;
             if let Some(refused) = refused.into_iter().next() {
@@ -211,6 +228,37 @@ impl ReplayJob {
     }
 }
 
+/// Returns the offsets to replay of partitions that no earlier run has planned.
+async fn plan(
+    cluster: &Cluster,
+    topic: &PinnedTopic,
+    partitions: &[PartitionId],
+    options: &ReplayOptions,
+    saved_times: Option<TimeRange>,
+) -> Result<BTreeMap<PartitionId, Range<Offset>>, ClientError> {
+    let times = saved_times.unwrap_or_else(|| options.times());
+    let ask = |start| partitions.iter().map(|id| (*id, start)).collect::<BTreeMap<_, _>>();
+    let from = times.since.map_or(options.from, Start::Timestamp);
+    let to = if times.until.is_some() { Start::Last(0) } else { options.to };
+    let starts = cluster.list_offsets(topic, &ask(from)).await?;
+    let ends = cluster.list_offsets(topic, &ask(to)).await?;
+    // A resumed replay plans only new partitions, which may well be shorter.
+    if saved_times.is_none()
+        && let Start::Offset(offset) = from
+        && let Some((id, longest)) = starts.iter().max_by_key(|(_, found)| found.high_watermark)
+        && offset > longest.high_watermark
+    {
+        return Err(out_of_range(&topic.name, *id, offset, longest));
+    }
+    let mut ranges = BTreeMap::new();
+    for (id, from) in starts {
+        let Some(to) = ends.get(&id) else { continue };
+        let end = to.offset.min(to.high_watermark);
+        ranges.insert(id, from.offset.clamp(from.log_start_offset.min(end), end)..end);
+    }
+    Ok(ranges)
+}
+
 /// Returns the remaining offsets and the time range of an earlier run, if there was one.
 async fn load(
     admin: &GroupAdmin,
@@ -235,4 +283,50 @@ async fn load(
 fn offset(partition: NamedPartition, at: Offset, end: Offset, times: TimeRange) -> GroupOffset {
     let metadata = format!("{END}{end}{}", format_times(times));
     GroupOffset { metadata, ..GroupOffset::new(partition, at) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Compression;
+    use crate::fake::Fake;
+
+    async fn fake() -> Fake {
+        let fake = Fake::in_memory(1, 2).await;
+        fake.store(0, &["a", "b", "c"], Compression::None);
+        fake.store(1, &["x"], Compression::None);
+        fake
+    }
+
+    async fn places(mut replay: ReplayJob) -> Vec<(u32, u64)> {
+        let mut places = Vec::new();
+        while let Some(record) = replay.next().await.transpose().unwrap() {
+            places.push((record.partition.get(), record.offset.get()));
+        }
+        places.sort_unstable();
+        places
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn impossible_range_is_refused() {
+        let fake = fake().await;
+        let client = fake.client().await;
+        let replay = |from, to| {
+            let [from, to] = [from, to].map(|offset| Start::Offset(Offset::new(offset)));
+            client.replay("g", "x", "t", ReplayOptions { from, to, ..ReplayOptions::default() })
+        };
+        assert!(replay(4, 9).await.unwrap_err().to_string().ends_with("starts at 0 and ends at 3"));
+        assert!(matches!(replay(2, 1).await, Err(ClientError::InvalidOption { option: "to", .. })));
+        assert_eq!(places(replay(2, 9).await.unwrap()).await, [(0, 2)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn each_partition_has_its_own_offsets() {
+        let fake = fake().await;
+        let client = fake.client().await;
+        let offsets =
+            [(0, 2), (1, 0)].map(|(id, from)| (PartitionId::new(id), Offset::new(from)..));
+        let replay = client.replay_offsets("g", "x", "t", offsets, None).await.unwrap();
+        assert_eq!(places(replay).await, [(0, 2), (1, 0)]);
+    }
 }

@@ -371,6 +371,7 @@ impl Fetcher {
                     }
                 }
                 progress.next = progress.next.max(Offset::new(answer.next_offset));
+                self.slot.fetched_until(progress.session, progress.next);
                 progress.route.failures = 0;
                 progress.redirects = 0;
                 progress.unknown_topic = 0;
@@ -466,6 +467,10 @@ impl Fetcher {
         let from = progress.next;
         progress.next = found.get(&partition).map_or(progress.next, |found| found.offset);
         self.slot.jumped(progress.session, from, progress.next);
+        if !moved {
+            let (topic, to) = (&self.topic.name, progress.next);
+            tracing::warn!("{topic}-{partition} has no offset {from}; continuing at {to}");
+        }
         Ok(())
     }
 }

@@ -125,6 +125,16 @@ impl ConsumerOptions {
         Self { start, end: End::HighWatermark, times, ..self }
     }
 
+    /// Reads exactly these offsets of these partitions.
+    /// [`Admin::resolve_offsets`](crate::Admin::resolve_offsets) checks that they exist.
+    #[must_use]
+    pub fn offsets(self, ranges: &BTreeMap<PartitionId, Range<Offset>>) -> Self {
+        let partitions = Some(ranges.keys().copied().collect());
+        let starts = ranges.iter().map(|(id, range)| (*id, Start::Offset(range.start))).collect();
+        let end = End::Offsets(ranges.iter().map(|(id, range)| (*id, range.end)).collect());
+        Self { partitions, starts, end, ..self }
+    }
+
     /// Ends one partition before this offset.
     #[must_use]
     pub fn until(mut self, partition: PartitionId, offset: Offset) -> Self {

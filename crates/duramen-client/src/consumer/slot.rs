@@ -33,6 +33,8 @@ pub(crate) struct Slot {
 struct State {
     session: Session,
     position: Offset,
+    /// The offset up to which the fetcher has queued or skipped everything.
+    fetched: Offset,
     high_watermark: Offset,
     queue: VecDeque<Queued>,
     queued_bytes: u64,
@@ -72,6 +74,14 @@ pub(crate) enum Ready {
     NotYet,
     /// The partition has ended.
     Over,
+}
+
+/// What the consumer has not read yet.
+pub(crate) enum Backlog {
+    Empty,
+    /// A batch or an error waits for the consumer.
+    Queued,
+    Unfetched,
 }
 
 /// What the fetcher should do next.
@@ -128,6 +138,7 @@ impl Slot {
         let mut state = self.lock();
         state.session = Session { number: state.session.number + 1, begin, at_first };
         state.position = begin;
+        state.fetched = begin;
         state.queue.clear();
         state.queued_bytes = 0;
         state.taken_bytes = 0;
@@ -246,6 +257,33 @@ impl Slot {
         true
     }
 
+    /// Records that the session has fetched everything before this offset.
+    pub(crate) fn fetched_until(&self, session: Session, next: Offset) {
+        let mut state = self.lock();
+        if state.session.number == session.number {
+            state.fetched = next;
+        }
+    }
+
+    /// Whether the partition is neither paused nor over.
+    pub(crate) fn is_active(&self) -> bool {
+        let state = self.lock();
+        let is_over = state.complete && state.queue.is_empty() && state.error.is_none();
+        !state.paused && !is_over
+    }
+
+    /// Returns what the consumer has yet to read before `end`.
+    pub(crate) fn backlog(&self, end: Offset) -> Backlog {
+        let state = self.lock();
+        if state.paused {
+            return Backlog::Empty;
+        }
+        if !state.queue.is_empty() || state.error.is_some() {
+            return Backlog::Queued;
+        }
+        if state.complete || state.fetched >= end { Backlog::Empty } else { Backlog::Unfetched }
+    }
+
     pub(crate) fn saw_high_watermark(&self, high_watermark: Offset) {
         let mut state = self.lock();
         state.high_watermark = state.high_watermark.max(high_watermark);
@@ -256,6 +294,7 @@ impl Slot {
         let mut state = self.lock();
         if state.session.number == session.number {
             state.jump = Some((from, to));
+            state.fetched = to;
         }
     }
 

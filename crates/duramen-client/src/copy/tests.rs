@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::fake::{Fake, Fault};
-use crate::{Compression, ErrorCode, Timestamp};
+use crate::{Compression, ErrorCode, Offset, Timestamp};
 
 const RANGE: [&str; 4] = ["1", "2", "three", "4"];
 
@@ -96,4 +96,18 @@ async fn copy_does_not_skip_records_by_their_number_in_a_compacted_source() {
     fake.lock().partition("t", 0).compacted = 3;
     assert!(matches!(copy(&fake).await, Err(ClientError::CopyProgressLost { .. })));
     assert_eq!(copied(&fake, 0), RANGE[..2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn copy_takes_offsets_for_each_partition_and_refuses_impossible_ones() {
+    let fake = fake(3).await;
+    let client = fake.client().await;
+    let range =
+        |partition, start, end| (PartitionId::new(partition), Offset::new(start)..Offset::new(end));
+    let error = client.copy_offsets("job", "t", "u", [range(0, 7, 9)]).await.unwrap_err();
+    assert_eq!(error.code(), Some(ErrorCode::OffsetOutOfRange));
+    let offsets = [range(0, 1, 3), range(2, 5, 99)];
+    assert_eq!(client.copy_offsets("job", "t", "u", offsets).await.unwrap(), 3);
+    assert_eq!(copy(&fake).await.unwrap(), 3);
+    assert_eq!([0, 1, 2].map(|partition| copied(&fake, partition).join(",")), ["1,2", "", "5"]);
 }

@@ -1,6 +1,7 @@
 //! The events of a group consumer.
 
 use std::collections::VecDeque;
+use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use duramen_types::Offset;
@@ -70,6 +71,36 @@ pub enum GroupEvent {
     Disconnected(ClientError),
     /// This many events were dropped because they were not read in time.
     Missed(u64),
+}
+
+impl fmt::Display for GroupEvent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Joined { member_id } => write!(f, "joined as {member_id}"),
+            Self::Granted(partitions) => write!(f, "granted {}", list(partitions)),
+            Self::Revoked(partitions) => write!(f, "revoked {}", list(partitions)),
+            Self::Released(partitions) => write!(f, "released {}", list(partitions)),
+            Self::Lost(partitions) => write!(f, "lost {}", list(partitions)),
+            Self::Reset(partition) => write!(f, "the offset of {partition} was reset"),
+            Self::Jumped { partition, from, to } => {
+                write!(f, "jumped from {from} to {to} in {partition}")
+            }
+            Self::Fenced { partition, error } => write!(f, "could not commit {partition}: {error}"),
+            Self::GivenUp { partition, offset } => {
+                write!(f, "{partition} at {offset} was not processed")
+            }
+            Self::HandlerFailed { partition, offset, reason } => {
+                write!(f, "the handler of {partition} at {offset} failed: {reason}")
+            }
+            Self::CommitFailed(error) => write!(f, "could not commit, retrying: {error}"),
+            Self::Disconnected(error) => write!(f, "could not reach the coordinator: {error}"),
+            Self::Missed(count) => write!(f, "{count} events were dropped"),
+        }
+    }
+}
+
+fn list(partitions: &[NamedPartition]) -> String {
+    partitions.iter().map(NamedPartition::to_string).collect::<Vec<_>>().join(", ")
 }
 
 /// The events of one consumer. If they are not read in time, the oldest are dropped and counted.
@@ -145,6 +176,7 @@ pub(super) async fn listen(events: GroupEvents, mut listener: impl RebalanceList
 /// Unread events.
 #[derive(Debug, Default)]
 pub(super) struct EventQueue {
+    group: Arc<str>,
     state: Mutex<Queue>,
     changed: Notify,
 }
@@ -166,12 +198,16 @@ impl Queue {
 }
 
 impl EventQueue {
+    pub(super) fn new(group: Arc<str>) -> Self {
+        Self { group, ..Self::default() }
+    }
+
     fn lock(&self) -> MutexGuard<'_, Queue> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn push(&self, event: GroupEvent) {
-        tracing::debug!(?event, "group consumer");
+        tracing::info!(group = %self.group, "{event}");
         let mut state = self.lock();
         if state.events.len() >= limits::EVENTS_MAX {
             state.events.pop_front();

@@ -42,7 +42,7 @@ use crate::{ClientError, ConsumerRecord, ProducerRecord, limits};
 /// ```
 #[derive(Debug)]
 pub struct Pipeline {
-    consumer: GroupConsumer,
+    pub(super) consumer: GroupConsumer,
     /// The error that has ended the last batch early.
     error: Option<ClientError>,
 }

@@ -201,7 +201,11 @@ impl Held {
             length if length == count => Ok(outcomes),
             length => Err(format!("the handler returned {length} outcomes for {count} messages")),
         });
-        let outcomes = result.unwrap_or_else(|error| vec![Settled::retry(error); count]);
+        let outcomes = result.unwrap_or_else(|reason| {
+            let topic = receipts.first().map(|receipt| &*receipt.lease.place.topic);
+            tracing::warn!(topic, reason, "handler failed; retrying");
+            vec![Settled::retry(reason); count]
+        });
         for (receipt, outcome) in receipts.into_iter().zip(outcomes) {
             self.unsent.push(Kind::Outcomes, receipt.settled(outcome));
         }

@@ -115,5 +115,7 @@ impl Unsent {
 }
 
 fn failed(invalid: &Settlement, error: &ClientError) -> Settlement {
+    let topic = &*invalid.lease.place.topic;
+    tracing::warn!(topic, %error, "the result of a handler was refused; retrying its message");
     invalid.receipt().settled(Settled::retry(format!("invalid result of the handler: {error}")))
 }
