@@ -138,6 +138,81 @@ def test_unreadable_input_names_its_cause_and_stores_nothing(shell):
     assert shell.records() == []
 
 
+ONE_ROW = [{"id": "1", "v": "2"}]
+GOODS = b"1001,Pen,19.99\n1002,Ink,5.00\n"
+
+
+@pytest.mark.parametrize(
+    ("options", "file", "values", "note"),
+    [
+        ("csv --columns id,name,price", GOODS, [{"id": "1001", "name": "Pen", "price": "19.99"}, {"id": "1002", "name": "Ink", "price": "5.00"}], ""),
+        ("csv --columns id,v --skip-lines 1", b"old,names\n1, 2\n", ONE_ROW, ""),
+        ("csv --skip-lines 0", b"10,20\n1,2\n", [{"10": "1", "20": "2"}], ""),
+        ("csv", b"land,2019\nPeru,2\n", [{"land": "Peru", "2019": "2"}], "--columns"),
+        ("csv", b"# exported 2026-03-04, shop\nid,v\n1,2\n", ONE_ROW, "skipped 1 line"),
+        ("csv", b'# 5" disks\r\n# sold\r\n\r\nid;v\r\n1;2\r\n', ONE_ROW, "skipped 2 lines"),
+        ("csv", b"# id,v\n1,2\n", [{"# id": "1", "v": "2"}], "--skip-lines"),
+        ("csv", b"#,v\n1,2\n", [{"#": "1", "v": "2"}], ""),
+        ("csv", b"Orders of March\nid|v\n1|2\n", ONE_ROW, '"Orders of March"'),
+        ("csv", b"Orders,\nid,v\n1,2\n", ONE_ROW, "skipped 1 line"),
+        ("csv --skip-lines 1", b"Orders, March\nid,v\n1,2\n", ONE_ROW, ""),
+        ("csv", b"tags\na|b\nc|d\n", [{"tags": "a|b"}, {"tags": "c|d"}], "not at '|'"),
+        ("csv", b"id,tags|labels\n1,a|b\n", [{"id": "1", "tags|labels": "a|b"}], "split at ','"),
+        ("csv", b"id,a|b|c\n1,x\n", [{"id": "1", "a|b|c": "x"}], ""),
+        ("csv", b"id:v\n1:2\n", [{"id:v": "1:2"}], "not at ':'"),
+        ("csv --separator :", b"id:v\nx:a, b\ny:c, 3\n", [{"id": "x", "v": "a, b"}, {"id": "y", "v": "c, 3"}], ""),
+        ("tsv", b"size, colour\nlarge, red\n", [{"size, colour": "large, red"}], "not at ','"),
+        ("tsv", b"name\nLane, Ada\n", [{"name": "Lane, Ada"}], ""),
+        ("tsv", b"a,b,c\tv\nx,y,z\t2\n", [{"a,b,c": "x,y,z", "v": "2"}], ""),
+        ("tsv", b"id,v\n1,2\n", ONE_ROW, "split at ','"),
+        ("array", b'{"data":[{"id":1},{"id":2}]}\n', [{"data": [{"id": 1}, {"id": 2}]}], 'an object with an array in "data"'),
+        ("array", b'{"box":[1],"a":"b","page":{"rows":[[1]]}}', [{"box": [1], "a": "b", "page": {"rows": [[1]]}}], 'array in "page"'),
+        ("array", b'{"ids":[1,2]}', [{"ids": [1, 2]}], 'array in "ids"'),
+        ("json", b'{\n"data":[{"id":1}]}', [{"data": [{"id": 1}]}], 'array in "data"'),
+        ("json", b'{\n"items":[{}]}\n{\n"items":[]}', [{"items": [{}]}, {"items": []}], ""),
+        ("array", b'[{"items":[{}]}]', [{"items": [{}]}], ""),
+    ],
+)
+def test_doubtful_file_is_read_right_or_has_a_note(shell, options, file, values, note):
+    shell.run(f"produce T --format {options}", file)
+    assert note in shell.notes and bool(note) == bool(shell.notes)
+    assert [json.loads(value) for _, value in shell.pairs()] == values
+
+
+@pytest.mark.parametrize(
+    ("options", "file", "cause"),
+    [
+        ("--format csv", GOODS, "looks like data; if there is no header, name the columns with --columns"),
+        ("--format csv", b"1001,Pen\n", "looks like data"),
+        ("--key-field id", GOODS, "looks like data"),
+        ("--format csv --columns id,name", GOODS, "--columns must name each column"),
+        ("--format csv --columns id,id", GOODS, "each column once"),
+        ("--format csv --skip-lines 4000000000", GOODS, "only 2 lines"),
+        ("--format csv", b"# one\n# two\nid,v\nx\n", 'line 4 of the CSV: the column "v" is missing'),
+        ("--timestamp-field day", b"id,day\n1,4/1/2026\n", "--date-format day-first or month-first"),
+        ("--timestamp-field day", b"id,day\n1,46085\n", "2026-03-04T00:00:00.000Z in a spreadsheet; add --date-format excel"),
+    ],
+)
+def test_file_that_would_be_misread_names_the_option_for_it(shell, options, file, cause):
+    shell.run(f"produce T {options}", file, code=1)
+    assert cause in shell.notes
+    assert shell.records() == []
+
+
+@pytest.mark.parametrize(
+    ("options", "days", "expected"),
+    [
+        ("", "3/31/2026 4/1/2026", "2026-03-31 2026-04-01"),
+        ("--date-format day-first", "4/1/2026", "2026-01-04"),
+        ("--date-format month-first", "4/1/2026", "2026-04-01"),
+        ("--date-format excel", "46085", "2026-03-04"),
+    ],
+)
+def test_dates_follow_their_format(shell, options, days, expected):
+    shell.run(f"produce T --format csv --timestamp-field day {options}", "".join(["id,day\n", *(f"1,{it}\n" for it in days.split())]).encode())
+    assert [time.strftime("%F", time.gmtime(it["timestamp"] / 1000)) for it in shell.records()] == expected.split()
+
+
 def test_numbers_keep_their_digits_and_times_their_meaning(shell):
     times = ["1700000000", "1700000000650.0", "1700000000650000", '"2023-11-14 22:13:20 UTC"', "20231114"]
     expected = [1_700_000_000_000 + it for it in (0, 650, 650, 0)] + [1_699_920_000_000]

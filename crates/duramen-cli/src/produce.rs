@@ -1,13 +1,17 @@
 //! `duramen produce`: writes records from a file or stdin to a topic.
 
+mod cells;
+mod dates;
 mod field;
 mod json_values;
 mod lines;
 mod parse;
+mod preamble;
 mod quotes;
 mod saved;
 mod source;
 mod table;
+mod wrapper;
 
 use std::io::IsTerminal;
 use std::path::PathBuf;
@@ -31,7 +35,9 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 use tokio::sync::mpsc;
 
+use self::dates::{DateFormat, Times};
 use self::source::{Layout, Source};
+use self::table::TableArgs;
 use crate::limits;
 use crate::topic::parse_pair;
 use lines::Lines;
@@ -66,9 +72,8 @@ pub struct ProduceArgs {
     /// Format of the input; default: lines, but with --key-field or --timestamp-field, JSON or CSV
     #[arg(long, value_enum)]
     format: Option<LineFormat>,
-    /// Character between the columns of CSV; default: the one of , ; | and \t that the header has
-    #[arg(long, value_name = "CHARACTER", value_parser = parse_separator)]
-    separator: Option<u8>,
+    #[command(flatten)]
+    table: TableArgs,
     /// Keep all bytes but the line feeds: decode nothing, and keep carriage returns
     #[arg(long)]
     raw: bool,
@@ -81,6 +86,9 @@ pub struct ProduceArgs {
     /// Read every whole number in that field as milliseconds, whatever its length
     #[arg(long, requires = "timestamp_field")]
     timestamp_millis: bool,
+    /// How that field's dates are written; default: day and month in the order of earlier dates
+    #[arg(long, value_enum, requires = "timestamp_field", conflicts_with = "timestamp_millis")]
+    date_format: Option<DateFormat>,
     /// Use the text before this separator as the key; only for lines that are not JSON
     #[arg(long, short = 'K', value_name = "TEXT")]
     #[arg(conflicts_with_all = ["key_field", "timestamp_field"])]
@@ -125,14 +133,6 @@ fn parse_due(text: &str) -> Result<TimeSpec, String> {
     }
 }
 
-fn parse_separator(text: &str) -> Result<u8, &'static str> {
-    match text.as_bytes() {
-        b"\\t" => Ok(b'\t'),
-        [only] => Ok(*only),
-        _ => Err("must be one ASCII character, or \\t"),
-    }
-}
-
 /// The summary of the command.
 #[derive(Debug, Default, Serialize)]
 struct Summary {
@@ -172,7 +172,8 @@ pub(crate) async fn run(args: ProduceArgs, context: Context) -> Result<(), CliEr
     let (mut signals, mut stop) = (Signals::new()?, Signals::new()?);
     let mut acknowledged = 0;
     let growth = if args.format == Some(LineFormat::Records) { limits::JSON_GROWTH } else { 1 };
-    let input = Source::start(&context.env.tasks, pump.bar.wrap_read(input), args.layout());
+    let input = pump.bar.wrap_read(input);
+    let input = Source::start(&context.env.tasks, input, args.layout(), args.table.clone());
     let lines = Lines::new(input, growth * RECORD_BYTES_MAX);
     let feeding = Box::pin(pump.feed(lines, deliveries, &mut signals));
     let (fed, refused) = tokio::select! {
@@ -210,7 +211,7 @@ impl ProduceArgs {
             Some(format) if format != LineFormat::Lines && self.key_separator.is_some() => {
                 return Err(CliError::Usage("--key-separator needs --format lines".into()));
             }
-            Some(LineFormat::Csv | LineFormat::Array) if self.raw => {
+            Some(LineFormat::Csv | LineFormat::Tsv | LineFormat::Array) if self.raw => {
                 return Err(CliError::Usage(
                     "--raw needs a format with one record in each line".into(),
                 ));
@@ -219,8 +220,10 @@ impl ProduceArgs {
             None if has_fields => LineFormat::Json,
             None => LineFormat::Lines,
         };
-        if self.separator.is_some() && format != LineFormat::Csv {
-            return Err(CliError::Usage("--separator needs --format csv".into()));
+        if let Some(option) = self.table.first_given()
+            && !matches!(format, LineFormat::Csv | LineFormat::Tsv)
+        {
+            return Err(CliError::Usage(format!("{option} needs --format csv")));
         }
         if self.empty_as_null && format != LineFormat::Lines {
             return Err(CliError::Usage("--empty-as-null needs --format lines".into()));
@@ -247,7 +250,7 @@ impl ProduceArgs {
                 Layout::Plain => Returns::Reported,
                 _ => Returns::Removed,
             },
-            times: field::Times { are_millis: self.timestamp_millis, explained: Vec::new() },
+            times: Times::new(self.timestamp_millis, self.date_format),
             headers: headers.chain(self.queue_headers(now)?).collect(),
             partition: self.partition.map(PartitionId::new),
         })
@@ -263,7 +266,8 @@ impl ProduceArgs {
         });
         match self.format {
             _ if self.raw => Layout::Raw,
-            Some(LineFormat::Csv) => Layout::Table(self.separator),
+            Some(LineFormat::Csv) => Layout::Table { has_tabs: false },
+            Some(LineFormat::Tsv) => Layout::Table { has_tabs: true },
             Some(LineFormat::Array) => Layout::Values,
             Some(LineFormat::Json) => Layout::Json { needs_objects },
             Some(LineFormat::Records) => Layout::Json { needs_objects: true },

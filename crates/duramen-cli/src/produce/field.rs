@@ -5,21 +5,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use duramen_client::Timestamp;
 use duramen_command::output;
-use duramen_types::time::Reading;
 use serde_json::value::RawValue;
 
+use super::dates::Times;
 use super::parse::LineError;
 
 /// The names that an error lists.
 const LISTED_FIELDS: usize = 20;
-
-/// How the times of an input are read.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Times {
-    pub(super) are_millis: bool,
-    /// The spellings that have had a note.
-    pub(super) explained: Vec<Option<&'static str>>,
-}
 
 pub(super) fn key(json: &RawValue, field: &str) -> Result<Option<Bytes>, LineError> {
     let value = find(json, field)?;
@@ -29,27 +21,23 @@ pub(super) fn key(json: &RawValue, field: &str) -> Result<Option<Bytes>, LineErr
     Ok(text(value)?.map(Bytes::from))
 }
 
-/// Says how the time was understood, unless its spelling was `explained` before.
+/// Says how the time was understood, if its spelling is unusual and new.
 pub(super) fn timestamp(
     json: &RawValue,
     field: &str,
-    Times { are_millis, explained }: &mut Times,
+    times: &mut Times,
 ) -> Result<Option<Timestamp>, LineError> {
     let value = find(json, field)?;
     let Some(text) = text(value)? else { return Ok(None) };
-    if *are_millis && let Ok(millis) = text.parse() {
-        return Ok(Some(Timestamp::from_millis(millis)));
-    }
-    let reading = Reading::parse(&text).map_err(|problem| LineError::NoTime {
+    let (at, note) = times.read(&text).map_err(|problem| LineError::NoTime {
         field: field.to_owned(),
         found: value.get().to_owned(),
         problem,
     })?;
-    if !explained.contains(&reading.spelling) {
-        explained.push(reading.spelling);
-        reading.explain(&text).inspect(|note| output::note(&format!("field {field:?}: {note}")));
+    if let Some(note) = note {
+        output::note(&format!("field {field:?}: {note}"));
     }
-    Ok(Some(reading.at))
+    Ok(Some(at))
 }
 
 /// Returns a string's content, `None` for null, and any other value as it is written.

@@ -5,6 +5,8 @@ use std::io::{self, Write};
 
 use duramen_command::input::Input;
 
+use super::wrapper::Wrapper;
+
 #[derive(Default)]
 struct Splitter {
     depth: u64,
@@ -16,6 +18,7 @@ struct Splitter {
     last: u8,
     has_gap: bool,
     line_feeds: u64,
+    wrapper: Wrapper,
 }
 
 impl Splitter {
@@ -26,6 +29,7 @@ impl Splitter {
             }
             self.is_quoted = self.is_escaped || byte != b'"';
             self.is_escaped = !self.is_escaped && byte == b'\\';
+            self.wrapper.push_quoted(byte);
             lines.push(byte);
             return Ok(());
         }
@@ -40,6 +44,7 @@ impl Splitter {
         {
             return Err("a comma or a colon is missing");
         }
+        self.wrapper.push(self.depth, self.last, byte);
         self.last = byte;
         self.is_quoted = byte == b'"';
         if self.depth == 0 {
@@ -63,14 +68,22 @@ impl Splitter {
     }
 }
 
-pub(super) fn to_lines(mut input: Input<'_>, mut output: impl Write) -> io::Result<()> {
-    let mut splitter = Splitter::default();
+/// `expects_array` says that the user has called the input an array.
+pub(super) fn to_lines(
+    mut input: Input<'_>,
+    expects_array: bool,
+    mut output: impl Write,
+) -> io::Result<()> {
+    let mut splitter = Splitter { wrapper: Wrapper::new(expects_array), ..Splitter::default() };
     loop {
         let piece = input.fill_buf()?;
         let count = piece.len();
         let mut lines = Vec::with_capacity(count);
         let split = match count {
-            0 if splitter.depth == 0 => return Ok(()),
+            0 if splitter.depth == 0 => {
+                splitter.wrapper.finish();
+                return Ok(());
+            }
             0 => Err("the input ends within a value"),
             _ => piece.iter().try_for_each(|byte| splitter.push(*byte, &mut lines)),
         };

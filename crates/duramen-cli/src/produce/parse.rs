@@ -5,8 +5,8 @@ use clap::ValueEnum;
 use duramen_client::{PartitionId, ProducerRecord, RecordHeader};
 use duramen_command::input::NOT_UTF8;
 use duramen_command::output;
-use duramen_types::time::TimeError;
 
+use super::dates::{DateError, Times};
 use super::{field, saved};
 
 /// The format of the input.
@@ -21,8 +21,9 @@ pub(crate) enum LineFormat {
     /// One JSON array; each element is a record.
     Array,
     /// A header and rows; each row becomes a JSON object of strings.
-    #[value(alias = "tsv")]
     Csv,
+    /// The same with tabs between the columns.
+    Tsv,
 }
 
 /// What happens to a carriage return at the end of a line.
@@ -50,7 +51,7 @@ pub(crate) enum LineError {
     #[error("field {field:?} cannot be used as a key; it must be a string, number or null")]
     NoKey { field: String },
     #[error("field {field:?}: {found:.100} {problem}")]
-    NoTime { field: String, found: String, problem: TimeError },
+    NoTime { field: String, found: String, problem: DateError },
     #[error("there is no {separator:?} between key and value")]
     NoSeparator { separator: String },
 }
@@ -67,7 +68,7 @@ pub(crate) struct LineParser {
     pub(super) headers: Vec<RecordHeader>,
     pub(super) partition: Option<PartitionId>,
     pub(super) returns: Returns,
-    pub(super) times: field::Times,
+    pub(super) times: Times,
 }
 
 impl LineParser {
@@ -96,7 +97,7 @@ impl LineParser {
                 record.partition = self.partition.or(record.partition);
                 record.headers.extend_from_slice(&self.headers);
             }
-            LineFormat::Json | LineFormat::Array | LineFormat::Csv => {
+            LineFormat::Json | LineFormat::Array | LineFormat::Csv | LineFormat::Tsv => {
                 let json =
                     serde_json::from_str(str::from_utf8(&line).map_err(|_| LineError::NotText)?)
                         .map_err(|error| not_json(&line, error))?;
@@ -149,7 +150,7 @@ pub(crate) fn fuzz(line: &Bytes) -> bool {
         headers: vec![],
         partition: None,
         returns: Returns::Removed,
-        times: field::Times::default(),
+        times: Times::default(),
     };
     let fields = [None, Some("id"), Some("/in/k")];
     let parsers = fields
@@ -199,7 +200,7 @@ mod tests {
             headers: vec![],
             partition: None,
             returns: Returns::Removed,
-            times: field::Times::default(),
+            times: Times::default(),
         }
     }
 

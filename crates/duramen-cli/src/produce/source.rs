@@ -14,7 +14,8 @@ use serde::de::IgnoredAny;
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::sync::mpsc;
 
-use super::{json_values, table};
+use super::json_values;
+use super::table::{self, TableArgs};
 
 /// The pieces that the thread reads ahead.
 const PIECES: usize = 64;
@@ -35,8 +36,10 @@ pub(super) enum Layout {
     },
     /// An array, or JSON values of several lines.
     Values,
-    /// CSV, with a separator if one was given.
-    Table(Option<u8>),
+    /// CSV, or TSV.
+    Table {
+        has_tabs: bool,
+    },
 }
 
 impl Layout {
@@ -58,7 +61,7 @@ impl Layout {
                 return Ok(Self::Values);
             }
             Self::JsonOrTable { .. } if !is_json && table::looks_like_header(first) => {
-                return Ok(Self::Table(None));
+                return Ok(Self::Table { has_tabs: false });
             }
             Self::Lines if has_only_returns => return Err(io::Error::other(ONLY_RETURNS)),
             Self::Plain | Self::Lines if first.contains(&0) => {
@@ -94,25 +97,19 @@ pub(super) struct Source {
 }
 
 impl Source {
-    pub(super) fn start(tasks: &Tasks, file: impl Read + Send + 'static, wanted: Layout) -> Self {
+    pub(super) fn start(
+        tasks: &Tasks,
+        file: impl Read + Send + 'static,
+        wanted: Layout,
+        options: TableArgs,
+    ) -> Self {
         let (sender, pieces) = mpsc::channel(PIECES);
         let source = Self { pieces, current: Bytes::new(), layout: Arc::default() };
         let found = Arc::clone(&source.layout);
         tasks.blocking_detached("produce-input", move || {
-            let converted = open(file, wanted).and_then(|(mut input, layout)| {
-                match *found.get_or_init(|| layout) {
-                    Layout::Values => json_values::to_lines(input, Sink(&sender)),
-                    Layout::Table(separator) => {
-let (has_rows, is_guess) = (table::to_lines(input, separator, Sink(&sender))?, layout != wanted);
-if is_guess && !has_rows { return Err(io::Error::other("its only line is not JSON; for a CSV header without rows, use --format csv")); }
-Ok(())
-}
-                    _ => io::copy(
-                        &mut io::BufReader::with_capacity(INPUT_BYTES, &mut input),
-                        &mut Sink(&sender),
-                    )
-                    .map(drop),
-                }
+            let converted = open(file, wanted).and_then(|(input, layout)| {
+                found.get_or_init(|| layout);
+                convert(input, layout, layout != wanted, &options, Sink(&sender))
             });
             if let Err(error) = converted {
                 drop(sender.blocking_send(Err(error)));
@@ -125,7 +122,7 @@ Ok(())
     pub(super) fn unit(&self) -> &'static str {
         match self.layout.get() {
             Some(Layout::Values) => "JSON value",
-            Some(Layout::Table(_)) => "CSV row",
+            Some(Layout::Table { .. }) => "CSV row",
             _ => "line",
         }
     }
@@ -141,6 +138,30 @@ fn open<'a>(file: impl Read + 'a, wanted: Layout) -> io::Result<(Input<'a>, Layo
         |start: &[u8]| if skips_blanks { start.trim_ascii_start() } else { start }.contains(&b'\n');
     let (start, input) = input::peek(input::decode(file)?, has_line)?;
     Ok((input, wanted.resolve(&start)?))
+}
+
+/// Writes the lines of an input. `is_guess` says that no option has named its layout.
+fn convert(
+    mut input: Input<'_>,
+    layout: Layout,
+    is_guess: bool,
+    options: &TableArgs,
+    mut sink: Sink<'_>,
+) -> io::Result<()> {
+    match layout {
+        Layout::Values => json_values::to_lines(input, !is_guess, sink),
+        Layout::Table { has_tabs } => {
+            let has_rows = table::to_lines(input, options, has_tabs, sink)?;
+            if is_guess && !has_rows {
+                return Err(io::Error::other(
+                    "its only line is not JSON; for a CSV header without rows, use --format csv",
+                ));
+            }
+            Ok(())
+        }
+        _ => io::copy(&mut io::BufReader::with_capacity(INPUT_BYTES, &mut input), &mut sink)
+            .map(drop),
+    }
 }
 
 impl AsyncRead for Source {
