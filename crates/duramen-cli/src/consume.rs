@@ -17,6 +17,7 @@ use duramen_command::context::Context;
 use duramen_command::error::CliError;
 use duramen_command::http_client::HttpArgs;
 use duramen_command::limits::OUTPUT_BYTES;
+use duramen_command::offsets::{Offsets, Stored};
 use duramen_command::registry::Registry;
 use duramen_command::render::{RenderArgs, Shown};
 use duramen_command::signals::Signals;
@@ -58,7 +59,7 @@ pub struct ConsumeArgs {
     partition: Vec<u32>,
     /// Where to start in each partition: an offset, -N for the last N records, first or last
     #[arg(long, short, allow_negative_numbers = true, value_name = "N|-N|@TIME|first|last")]
-    #[arg(value_parser = Position::parse)]
+    #[arg(alias = "from-offset", value_parser = Position::parse)]
     #[arg(conflicts_with_all = ["since", "last"])]
     offset: Option<Position>,
     /// Read only records with this timestamp or a later one
@@ -219,8 +220,8 @@ impl ConsumeArgs {
         Ok(options)
     }
 
-    /// Returns where to start in each partition. If all partitions are read, those that end before
-    /// the offset return no records. If partitions were selected, they must contain the offset.
+    /// Returns where to start in each partition. If all partitions are read, one must contain the
+    /// offset, and shorter ones start at their end. If partitions were selected, all must contain it.
     async fn starts(
         &self,
         admin: &Admin,
@@ -230,6 +231,10 @@ impl ConsumeArgs {
         let named = self.partition.iter().copied().map(PartitionId::new);
         let asked = named.map(|id| (id, Start::Last(0))).collect();
         let found = admin.list_offsets(topic, &asked).await?;
+        if self.partition.is_empty() {
+            let from = Offsets::all(Some(offset.get()));
+            Stored::new(topic, &found).check_range(&from, &Offsets::default())?;
+        }
         let mut starts = BTreeMap::new();
         for (partition, known) in found {
             if offset > known.high_watermark && !self.partition.is_empty() {

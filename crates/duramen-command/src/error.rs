@@ -36,6 +36,14 @@ pub enum CliError {
         /// How to grant all permissions that the command needs.
         hint: String,
     },
+    /// A failure for which the command has its own hint.
+    #[error("{message}")]
+    Hinted {
+        /// The failure with its causes.
+        message: String,
+        /// What to try.
+        hint: String,
+    },
     /// A file could not be used.
     #[error("could not {action} {}", path.display())]
     File {
@@ -119,7 +127,7 @@ impl CliError {
     fn hint(&self) -> Option<String> {
         let error = match self {
             Self::Client(error) => error,
-            Self::Denied { hint, .. } => return Some(hint.clone()),
+            Self::Denied { hint, .. } | Self::Hinted { hint, .. } => return Some(hint.clone()),
             Self::NoMajority(_) => {
                 return Some(
                     "start or reconnect the other nodes; `duramen doctor` names them".into(),

@@ -18,6 +18,7 @@ pub mod input;
 pub mod limits;
 pub mod logging;
 pub mod login;
+pub mod offsets;
 pub mod outage;
 pub mod output;
 pub mod partitions;

@@ -9,15 +9,17 @@ use std::path::PathBuf;
 
 use clap::Args;
 use duramen_client::transfer::Source;
-use duramen_client::{Client, TopicDescription};
+use duramen_client::{Client, ClientError, TopicDescription};
 use duramen_command::connect::ClientArgs;
 use duramen_command::context::Context;
 use duramen_command::error::CliError;
 use duramen_command::filter::RecordFilter;
 use duramen_command::limits::OUTPUT_BYTES;
+use duramen_command::offsets::Offsets;
 use duramen_command::render::{RenderArgs, Renderer, Shown};
 use duramen_command::signals::Signals;
 use duramen_command::{output, values};
+use duramen_report::shell::duramen;
 use duramen_types::plural;
 
 use pace::Pace;
@@ -31,6 +33,7 @@ const EXAMPLES: &str = "\
 Examples:
   duramen replay quakes --since 2018-02-01 --until 2018-02-02 --to quakes-again
   duramen replay quakes --partition 2 --from-offset 100 --to-offset 200
+  duramen replay quakes --from-offset 0:120,1:95,2:100            a start for each partition
   duramen replay quakes --tempo 3600 --template '{time} {key}'    one hour per second
   duramen replay quakes --to copy --rate 1000 --by-key
 
@@ -48,12 +51,12 @@ pub struct ReplayArgs {
     /// Read only this partition; can be repeated
     #[arg(long, short)]
     partition: Vec<u32>,
-    /// Start at this offset in each partition
-    #[arg(long, value_name = "N")]
-    from_offset: Option<u64>,
-    /// Stop before this offset in each partition
-    #[arg(long, value_name = "N")]
-    to_offset: Option<u64>,
+    /// Start at this offset in each partition, or at one for each, as in 0:10,2:35
+    #[arg(long, alias = "offset", value_name = "N|P:N,...", value_parser = Offsets::parse)]
+    from_offset: Option<Offsets>,
+    /// Stop before this offset in each partition, or before one for each
+    #[arg(long, value_name = "N|P:N,...", value_parser = Offsets::parse)]
+    to_offset: Option<Offsets>,
     /// Read only records with this timestamp or a later one
     #[arg(long, value_name = "TIME")]
     since: Option<String>,
@@ -110,7 +113,8 @@ pub(crate) async fn run(args: ReplayArgs, context: Context) -> Result<(), CliErr
             .await?;
         return show(&args, &context, &client, (&topic, &plan, &filter), &mut signals).await;
     };
-    let target = signals.interruptible(client.admin().describe_topic(&to)).await?;
+    let target = signals.interruptible(client.admin().describe_topic(&to)).await;
+    let target = target.map_err(|error| suggest_target(error, &topic, &to))?;
     args.check_partitions(&topic, &target)?;
     let path = match &args.state {
         Some(path) => path.clone(),
@@ -132,6 +136,16 @@ pub(crate) async fn run(args: ReplayArgs, context: Context) -> Result<(), CliErr
     transfer.run(args.pace(), &mut signals).await
 }
 
+/// Makes the hint for a missing target create one that the copy accepts.
+fn suggest_target(error: CliError, source: &TopicDescription, target: &str) -> CliError {
+    if !matches!(error, CliError::Client(ClientError::UnknownTopic { .. })) {
+        return error;
+    }
+    let create =
+        duramen("topic create").operand(target).option("--partitions", source.partitions.len());
+    CliError::Hinted { message: error.full_text(), hint: create.to_string() }
+}
+
 impl ReplayArgs {
     fn times(&self, context: &Context) -> Result<(Option<i64>, Option<i64>), CliError> {
         let now = context.now();
@@ -149,10 +163,14 @@ impl ReplayArgs {
     }
 
     fn selection(&self) -> Selection {
+        let from = self.from_offset.clone().unwrap_or_default();
+        let to = self.to_offset.clone().unwrap_or_default();
         Selection {
             partitions: self.partition.clone(),
-            from_offset: self.from_offset,
-            to_offset: self.to_offset,
+            from_offset: from.others,
+            to_offset: to.others,
+            from_offsets: from.named,
+            to_offsets: to.named,
             since: self.since.clone(),
             until: self.until.clone(),
             filter: self.matching.clone(),

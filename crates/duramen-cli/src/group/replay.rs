@@ -1,11 +1,15 @@
 //! `duramen group replay`: reads a range of a topic again for a group's handler, without changing
 //! the group's offsets.
 
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
 use clap::Args;
-use duramen_client::{Offset, PartitionId, ReplayJob, ReplayOptions, Start};
+use duramen_client::{Client, Offset, PartitionId, ReplayJob, ReplayOptions, Start};
 use duramen_command::connect::ClientArgs;
 use duramen_command::context::Context;
 use duramen_command::error::CliError;
+use duramen_command::offsets::{Offsets, Stored};
 use duramen_command::render::{RenderArgs, Renderer, Shown};
 use duramen_command::signals::Signals;
 use duramen_command::{output, values};
@@ -24,12 +28,12 @@ pub struct ReplayArgs {
     /// Read only this partition; can be repeated
     #[arg(long, short)]
     partition: Vec<u32>,
-    /// Start at this offset in each partition
-    #[arg(long, value_name = "N", conflicts_with = "since")]
-    from_offset: Option<u64>,
-    /// Stop before this offset in each partition
-    #[arg(long, value_name = "N", conflicts_with = "until")]
-    to_offset: Option<u64>,
+    /// Start at this offset in each partition, or at one for each, as in 0:10,2:35
+    #[arg(long, value_name = "N|P:N,...", value_parser = Offsets::parse, conflicts_with = "since")]
+    from_offset: Option<Offsets>,
+    /// Stop before this offset in each partition, or before one for each
+    #[arg(long, value_name = "N|P:N,...", value_parser = Offsets::parse, conflicts_with = "until")]
+    to_offset: Option<Offsets>,
     /// Read only records with this timestamp or a later one
     #[arg(long, value_name = "TIME", value_parser = values::time)]
     since: Option<TimeSpec>,
@@ -50,9 +54,7 @@ pub(super) async fn run(args: &ReplayArgs, context: &Context) -> Result<(), CliE
     let renderer = args.render.renderer(context.json)?;
     let client = args.client.connect(context).await?;
     let mut signals = Signals::with_forced_exit(&context.env)?;
-    let options = args.options(context);
-    let mut job =
-        signals.interruptible(client.replay(&args.group, &args.id, &args.topic, options)).await?;
+    let mut job = signals.interruptible(args.start(&client, context)).await?;
     let shadow = job.group().to_owned();
     let outcome = pump(&mut job, &renderer, &mut signals).await;
     if matches!(outcome, Err(CliError::OutputClosed)) {
@@ -71,7 +73,39 @@ pub(super) async fn run(args: &ReplayArgs, context: &Context) -> Result<(), CliE
 }
 
 impl ReplayArgs {
-    fn options(&self, context: &Context) -> ReplayOptions {
+    /// Checks the range, and starts or resumes the replay.
+    async fn start(&self, client: &Client, context: &Context) -> Result<ReplayJob, CliError> {
+        let Self { group, id, topic, .. } = self;
+        let from = self.from_offset.clone().unwrap_or_default();
+        let to = self.to_offset.clone().unwrap_or_default();
+        let asked = self.partition.iter().map(|it| (PartitionId::new(*it), Start::First)).collect();
+        let found = client.admin().list_offsets(topic, &asked).await?;
+        let stored = Stored::new(topic, &found);
+        stored.check_range(&from, &to)?;
+        if from.named.is_empty() && to.named.is_empty() {
+            if let Err(deleted) = stored.check_retained(&from, &to) {
+                output::note(&format!("warning: {deleted}"));
+            }
+            let options = self.options(from.others, to.others, context);
+            return Ok(client.replay(group, id, topic, options).await?);
+        }
+        if self.since.is_some() || self.until.is_some() {
+            return Err(CliError::Usage(
+                "offsets for single partitions cannot be combined with --since or --until".into(),
+            ));
+        }
+        let mut ranges = BTreeMap::new();
+        for (partition, found) in found {
+            let start =
+                from.of(partition.get()).map(|it| Offset::new(it).min(found.high_watermark));
+            let end = to.of(partition.get()).map(Offset::new);
+            let start = start.map_or(Bound::Unbounded, Bound::Included);
+            ranges.insert(partition, (start, end.map_or(Bound::Unbounded, Bound::Excluded)));
+        }
+        Ok(client.replay_offsets(group, id, topic, ranges, self.rate).await?)
+    }
+
+    fn options(&self, from: Option<u64>, to: Option<u64>, context: &Context) -> ReplayOptions {
         let now = context.now();
         let place = |offset: Option<u64>, time: Option<TimeSpec>| {
             let time = time.map(|time| Start::Timestamp(time.resolve(now)));
@@ -79,8 +113,8 @@ impl ReplayArgs {
         };
         let partitions: Vec<_> = self.partition.iter().copied().map(PartitionId::new).collect();
         ReplayOptions {
-            from: place(self.from_offset, self.since).unwrap_or(Start::First),
-            to: place(self.to_offset, self.until).unwrap_or(Start::Last(0)),
+            from: place(from, self.since).unwrap_or(Start::First),
+            to: place(to, self.until).unwrap_or(Start::Last(0)),
             partitions: Some(partitions).filter(|partitions| !partitions.is_empty()),
             records_per_second: self.rate,
         }

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use duramen_client::transfer::Ranges;
 use duramen_client::{Client, Offset, PartitionId, Start, TimeRange, Timestamp, TopicDescription};
 use duramen_command::error::CliError;
+use duramen_command::offsets::Stored;
+use duramen_command::output;
 use serde::{Deserialize, Serialize};
 
 use super::state::Selection;
@@ -50,10 +52,24 @@ impl Plan {
             if selection.partitions.is_empty() { all.collect() } else { named.collect() };
         let asked: BTreeMap<_, _> = partitions.into_iter().map(|id| (id, start)).collect();
         let found = client.admin().list_offsets(&topic.name, &asked).await?;
+        let (from, to) = (selection.starts(), selection.ends());
+        let stored = Stored::new(&topic.name, &found);
+        stored.check_range(&from, &to)?;
+        if since_ms.is_none() {
+            stored.check_retained(&from, &to)?;
+        }
+        let unnamed = found.keys().find(|it| from.of(it.get()).is_none());
+        if let Some(partition) = unnamed.filter(|_| !from.named.is_empty()) {
+            output::note(&format!(
+                "partitions without a --from-offset, such as {partition}, are also read; \
+                 --partition selects some"
+            ));
+        }
         let mut ranges = BTreeMap::new();
         for (partition, offsets) in found {
-            let range = range(selection, offsets.offset, offsets.high_watermark);
-            ranges.insert(partition.get(), range);
+            let id = partition.get();
+            ranges
+                .insert(id, range(from.of(id), to.of(id), offsets.offset, offsets.high_watermark));
         }
         Ok(Self { ranges, since_ms, until_ms })
     }
@@ -72,16 +88,12 @@ impl Plan {
     }
 }
 
-/// Returns the part of the requested range that exists. If the start was already deleted, it is
-/// kept, so that reading fails instead of silently skipping records.
-fn range(selection: &Selection, found: Offset, high_watermark: Offset) -> Range {
+/// Returns the part of the requested range that exists. `found` is the first offset that is stored
+/// and late enough.
+fn range(from: Option<u64>, to: Option<u64>, found: Offset, high_watermark: Offset) -> Range {
     let high_watermark = high_watermark.get();
-    let end = selection.to_offset.unwrap_or(u64::MAX).min(high_watermark);
-    let start = match (selection.from_offset, &selection.since) {
-        (Some(from), None) => from,
-        (Some(from), Some(_)) => from.max(found.get()),
-        (None, _) => found.get(),
-    };
+    let end = to.unwrap_or(u64::MAX).min(high_watermark);
+    let start = from.unwrap_or(0).max(found.get());
     let start = start.min(high_watermark);
     Range { start, end: end.max(start), next: start }
 }
@@ -90,35 +102,25 @@ fn range(selection: &Selection, found: Offset, high_watermark: Offset) -> Range 
 mod tests {
     use super::*;
 
-    fn selection(from: Option<u64>, to: Option<u64>, since: Option<&str>) -> Selection {
-        let since = since.map(str::to_owned);
-        Selection { from_offset: from, to_offset: to, since, ..Selection::default() }
-    }
-
-    fn bounds(selection: &Selection, found: u64, high_watermark: u64) -> (u64, u64) {
-        let range = range(selection, Offset::new(found), Offset::new(high_watermark));
+    fn bounds(from: Option<u64>, to: Option<u64>, found: u64) -> (u64, u64) {
+        let range = range(from, to, Offset::new(found), Offset::new(100));
         assert_eq!(range.next, range.start);
         (range.start, range.end)
     }
 
     #[test]
     fn range_is_limited_to_existing_records() {
-        assert_eq!(bounds(&selection(None, None, None), 5, 100), (5, 100));
-        assert_eq!(bounds(&selection(Some(10), Some(20), None), 5, 100), (10, 20));
-        assert_eq!(bounds(&selection(Some(10), Some(200), None), 5, 100), (10, 100));
-        assert_eq!(bounds(&selection(Some(200), None, None), 5, 100), (100, 100), "empty");
-        assert_eq!(bounds(&selection(Some(20), Some(10), None), 5, 100), (20, 20), "empty");
+        assert_eq!(bounds(None, None, 5), (5, 100));
+        assert_eq!(bounds(Some(10), Some(20), 5), (10, 20));
+        assert_eq!(bounds(Some(10), Some(200), 5), (10, 100));
+        assert_eq!(bounds(Some(200), None, 5), (100, 100), "empty");
     }
 
     #[test]
     fn time_and_offset_are_both_applied() {
-        assert_eq!(bounds(&selection(Some(10), None, Some("1h")), 30, 100), (30, 100));
-        assert_eq!(bounds(&selection(Some(50), None, Some("1h")), 30, 100), (50, 100));
-    }
-
-    #[test]
-    fn deleted_start_is_not_skipped() {
-        assert_eq!(bounds(&selection(Some(1), None, None), 5, 100), (1, 100));
+        assert_eq!(bounds(Some(10), None, 30), (30, 100));
+        assert_eq!(bounds(Some(50), None, 30), (50, 100));
+        assert_eq!(bounds(None, Some(20), 30), (30, 30), "empty");
     }
 
     #[test]

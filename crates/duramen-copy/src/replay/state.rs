@@ -9,6 +9,7 @@ use duramen_client::{
     ClusterId, Offset, PartitionId, ProducerEpoch, ProducerId, Sequence, TopicId,
 };
 use duramen_command::error::CliError;
+use duramen_command::offsets::Offsets;
 use duramen_env::{Disk, OpenMode};
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +21,9 @@ const FORMAT: u32 = 2;
 /// The same with a filter, which a version that only knows [`FORMAT`] would ignore.
 const FILTERED: u32 = 3;
 
+/// The same with the offsets of single partitions.
+const WITH_OFFSETS: u32 = 4;
+
 /// The maximum size of a valid file, which contains only a few numbers per partition.
 const BYTES_MAX: u64 = 64 << 20;
 
@@ -29,11 +33,37 @@ pub(super) struct Selection {
     pub(super) partitions: Vec<u32>,
     pub(super) from_offset: Option<u64>,
     pub(super) to_offset: Option<u64>,
+    /// The offsets of single partitions, which replace the two above.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) from_offsets: BTreeMap<u32, u64>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) to_offsets: BTreeMap<u32, u64>,
     pub(super) since: Option<String>,
     pub(super) until: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) filter: Option<String>,
     pub(super) by_key: bool,
+}
+
+impl Selection {
+    pub(super) fn starts(&self) -> Offsets {
+        Offsets { others: self.from_offset, named: self.from_offsets.clone() }
+    }
+
+    pub(super) fn ends(&self) -> Offsets {
+        Offsets { others: self.to_offset, named: self.to_offsets.clone() }
+    }
+
+    /// Returns the oldest version of the file that has all of this.
+    fn format(&self) -> u32 {
+        if !self.from_offsets.is_empty() || !self.to_offsets.is_empty() {
+            WITH_OFFSETS
+        } else if self.filter.is_some() {
+            FILTERED
+        } else {
+            FORMAT
+        }
+    }
 }
 
 /// What a replay copies, and its [`Progress`].
@@ -72,7 +102,7 @@ impl State {
     ) -> Self {
         let place = |(partition, offset)| (partition, Target { offset, ..Target::default() });
         Self {
-            format: if selection.filter.is_some() { FILTERED } else { FORMAT },
+            format: selection.format(),
             cluster: cluster.to_string(),
             source: source.to_string(),
             target: target.to_string(),
@@ -162,7 +192,7 @@ impl State {
         let read = file.read_at(&mut bytes, 0).map_err(CliError::file("read", path))?;
         bytes.truncate(read);
         match serde_json::from_slice::<Format>(&bytes) {
-            Ok(Format { format: FORMAT | FILTERED }) => {}
+            Ok(Format { format: FORMAT | FILTERED | WITH_OFFSETS }) => {}
             Ok(Format { format }) => return Err(other_version(path, format)),
             Err(error) => return Err(unreadable(path, &error)),
         }
@@ -306,7 +336,7 @@ mod tests {
     fn error_for_the_state_of_another_version_names_the_version() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("replay.json");
-        for (format, version) in [(1, "an earlier version"), (4, "a newer version")] {
+        for (format, version) in [(1, "an earlier version"), (5, "a newer version")] {
             std::fs::write(&path, format!("{{\"format\":{format},\"other\":0}}")).unwrap();
             let error = State::load(&RealDisk, &path).unwrap_err().full_text();
             assert!(error.contains(version), "{error}");

@@ -105,7 +105,13 @@ pub(super) async fn read(context: Context, mut query: ReadQuery, _: Nothing) -> 
     };
     let slot = context.shared.start_read(context.session.name())?;
     let (mut cursors, mut held_back) = (Vec::new(), 0_u64);
-    for (partition, found) in context.locate(&topic, &partitions, position).await? {
+    let located = context.locate(&topic, &partitions, position).await?;
+    if let Some(offset) = query.offset.filter(|_| resumed.is_none())
+        && let Some(longest) = located.values().max_by_key(|it| it.high_watermark)
+    {
+        existing(offset, longest)?;
+    }
+    for (partition, found) in located {
         let next = match (&resumed, query.offset) {
             (Some(resumed), _) => {
                 resumed.get(&partition).map_or(Ok(found.offset), |it| existing(*it, &found))?

@@ -1,0 +1,91 @@
+"""Ranges of offsets in `replay`, `group replay`, `consume` and the JSON API."""
+
+import os
+from collections.abc import Iterator
+
+import pytest
+from http_api import Api
+from secured import HOST, HTTP, Servers
+
+REPLAYS = ["replay orders", "group replay billing orders"]
+VALID = "orders has offsets from 0 to before 20 in partition 0"
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Servers]:
+    """`orders` has the offsets 0 to 19 and 0 to 4. `trimmed` has 15 to 19."""
+    with Servers(tmp_path_factory.mktemp("ranges"), 1) as servers:
+        servers.start([1], "off")
+        for line in ["orders --partitions 2", "trimmed", "untouched --partitions 2"]:
+            servers.run(f"topic create {line}", "")
+        for topic, partition, count in [("orders", 0, 20), ("orders", 1, 5), ("trimmed", 0, 20)]:
+            (servers.home / "input").write_text("".join(f"{partition}/{it}\n" for it in range(count)))
+            servers.run(f"produce {topic} --partition {partition} --file input", "")
+        servers.run("topic delete-records trimmed --partition 0 --before 15 --yes", "")
+        yield servers
+
+
+def values(node: Servers, line: str) -> list[str]:
+    return sorted(node.run(line, "").split())
+
+
+@pytest.mark.parametrize("command", [*REPLAYS, "replay orders --to untouched --state state"])
+def test_impossible_range_names_the_valid_one(node: Servers, command: str) -> None:
+    for options, code, valid in [
+        ("--from-offset 10 --to-offset 5", 2, VALID),
+        ("-p 0 --from-offset 999", 1, VALID),
+        ("--from-offset 21", 1, f"{VALID}, from 0 to before 5 in partition 1"),
+        ("--from-offset 0:6,1:6", 1, "from 0 to before 5 in partition 1"),
+        ("-p 0 --from-offset 1:0", 2, VALID),
+        ("--to-offset 2:1", 2, VALID),
+    ]:
+        assert valid in node.run(f"{command} {options}", "", code=code)
+    assert values(node, "consume untouched") == []
+    assert not (node.home / "state").exists()
+
+
+def test_deleted_range_names_the_valid_one(node: Servers) -> None:
+    for line in ["replay trimmed --to-offset 10", "group replay billing trimmed --to-offset 10", "replay trimmed --from-offset 14"]:
+        assert "from 15 to before 20" in node.run(line, "", code=1)
+    assert len(values(node, "group replay billing trimmed --from-offset 0")) == 5
+    assert "warning: offset 0 is out of range" in node.printed
+
+
+@pytest.mark.parametrize("command", [*REPLAYS, "consume orders"])
+def test_start_needs_only_one_partition_and_may_be_its_end(node: Servers, command: str) -> None:
+    assert values(node, f"{command} --from-offset 18") == ["0/18", "0/19"]
+    assert values(node, f"{command} --from-offset 20") == []
+
+
+def test_reads_reject_a_start_that_no_partition_has(node: Servers) -> None:
+    assert VALID in node.run("consume orders --offset 21", "", code=1)
+    api = Api(f"{HOST}:{node.port(1, HTTP)}")
+    assert api.error("GET", "/v1/topics/orders/records", offset=21) == (404, "OFFSET_OUT_OF_RANGE")
+    assert api.read("orders", offset=20)[0] == []
+
+
+@pytest.mark.parametrize("command", REPLAYS)
+def test_each_partition_has_its_own_offsets(node: Servers, command: str) -> None:
+    assert values(node, f"{command} --from-offset 0:10,1:3 --to-offset 0:12") == ["0/10", "0/11", "1/3", "1/4"]
+    assert values(node, f"{command} --from-offset 19,1:4") == ["0/19", "1/4"]
+    assert values(node, f"{command} --from-offset 0:19 --to-offset 1:1") == ["0/19", "1/0"]
+
+
+def test_copy_resumes_only_with_its_own_offsets(node: Servers) -> None:
+    node.run("topic create source", "")
+    node.run("topic create small -c max.message.bytes=1024", "")
+    (node.home / "input").write_text(f"skipped\nfirst\n{os.urandom(4000).hex()}\nlast\n")
+    node.run("produce source --file input", "")
+    copy = "replay source --to small --state resumed"
+    assert "to resume" in node.run(f"{copy} --from-offset 0:1", "", code=1)
+    node.run("topic alter small --reset max.message.bytes", "")
+    assert "other options" in node.run(f"{copy} --from-offset 0:2", "", code=1)
+    node.run(f"{copy} --from-offset 0:1", "")
+    assert values(node, "consume small") == values(node, "consume source --offset 1")
+
+
+def test_suggested_target_accepts_the_copy(node: Servers) -> None:
+    copy = "replay orders --to copy --state suggested"
+    suggested = node.run(copy, "", code=1).partition("try: duramen ")[2].partition(",")[0]
+    node.run(suggested, "")
+    assert node.run(copy, "").startswith("25 records")
