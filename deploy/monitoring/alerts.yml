@@ -130,6 +130,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Group {{ $labels.group }} is more than ten minutes behind.
+      - alert: DuramenQueueFallsBehind
+        expr: max by (job, queue) (duramen_queue_oldest_seconds) > 600
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The next message of queue {{ $labels.queue }} is over ten minutes old. The queue has no workers, or too few. Run duramen doctor.
       - alert: DuramenCertificateExpires
         expr: (duramen_tls_certificate_expiry_timestamp_seconds - time()) / 86400 < 30
         labels: {severity: warning}

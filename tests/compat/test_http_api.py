@@ -1,6 +1,7 @@
 """The JSON API under /v1, without security. Requests go to different nodes, so that they are relayed."""
 
 import base64
+import fcntl
 import gzip
 import io
 import json
@@ -107,7 +108,7 @@ def test_objects_are_those_of_the_command(apis, run, name):
         return [shape(it) for it in value[:1]] if isinstance(value, list) else type(value)
 
     command = lambda line: json.loads(run(f"{line} --json"))
-    wait_for(lambda: api.get(f"/v1/topics/{name}") == command(f"topic describe {name}"))
+    wait_for(lambda: (it := api.get(f"/v1/topics/{name}")).pop("bytes", 0) > 0 and it == command(f"topic describe {name}"))
     wait_for(lambda: api.get(f"/v1/queues/{name}") == {**command(f"queue describe {name}"), "job": None, "arguments": {}})
     assert shape(api.get("/v1/cluster")) == shape(command("cluster describe"))
     for other in apis:
@@ -342,6 +343,24 @@ def test_reset_plan_is_rejected_after_its_topic_was_created_again(apis, api, nam
     create(apis, name)
     for force in [False, True]:
         assert api.error("POST", path, {"plan": plan, "force": force}) == (409, "UNKNOWN_TOPIC_ID")
+
+
+def test_backlog_without_workers_is_a_finding(apis, api, run, spawn, name, tmp_path):
+    def idle():
+        answers = [json.loads(spawn("doctor --json").communicate(timeout=PATIENCE)[0]), api.get("/v1/problems")]
+        findings = [[it for it in answer["findings"] if it["check"] == "queue-idle"] for answer in answers]
+        return [[line for it in found for line in it["affected"] if line.startswith(name)] for found in findings]
+
+    create(apis, name, 2)
+    run(f"queue create {name} --topic {name}")
+    assert idle() == [[], []]
+    fill(api, name, 6, 2)
+    wait_for(lambda: idle() == [[f"{name}: 6 messages"]] * 2)
+    with open(tmp_path / "lock", "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        spawn(f"queue work {name} -- flock {lock.name} true")
+        wait_for(lambda: idle() == [[], []])
+        assert api.get(f"/v1/topics/{name}/queues")["queues"][0]["available"] > 0
 
 
 def test_dead_letters_are_shown_redriven_and_dropped(apis, api, run, spawn, name):

@@ -34,6 +34,7 @@ TABLE = [
     ("PATCH " + TOPIC, "alter topic", {"partitions": 2}),
     (f"GET {TOPIC}/history", "describe topic"),
     (f"GET {TOPIC}/groups", "describe topic"),
+    (f"GET {TOPIC}/queues", "describe topic"),
     (f"POST {TOPIC}/records", "write topic", b"x"),
     (f"POST {TOPIC}/produce", "write topic", {"records": [{"partition": 0}]}),
     (f"GET {TOPIC}/records", "read topic"),

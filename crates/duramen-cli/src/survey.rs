@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
 
-use duramen_client::{Client, ErrorCode, GroupDescription};
+use duramen_client::{Client, ErrorCode, GroupDescription, QueueDescription, QueuePartition};
 use duramen_command::connect::{self, ClientArgs};
 use duramen_command::context::Context;
 use duramen_command::direct::DirectAdmin;
 use duramen_command::error::CliError;
 use duramen_command::limits::HINT_TIMEOUT;
 use duramen_proto::v1;
-use duramen_report::doctor::{CHECKED_QUEUES, Workloads};
+use duramen_report::doctor::{CHECKED_QUEUES, QueueHealth, Workloads};
 use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::{self, FuturesUnordered};
@@ -174,9 +174,9 @@ impl<'a> Surveyor<'a> {
         let (admin, now) = (client.admin(), self.context.now());
         let (open, has_all) = tokio::join!(
             tokio::time::timeout(HINT_TIMEOUT, admin.list_transactions()),
-            tokio::time::timeout(self.timeout, count_dead_letters(client, &mut found.dead_letters))
+            tokio::time::timeout(self.timeout, describe_queues(client, &mut found.queues))
         );
-        found.dead_letters.sort();
+        found.queues.sort_by(|a, b| a.name.cmp(&b.name));
         found.has_all_queues = has_all == Ok(true);
         found.transactions = open.ok().and_then(Result::ok).map(|all| {
             all.into_iter()
@@ -241,8 +241,8 @@ fn newer_view<'a>(
     (newest.metadata_index > first.metadata_index && old.ne(new)).then_some(newest)
 }
 
-/// Adds the queues as they answer. Returns whether all of them were counted.
-async fn count_dead_letters(client: &Client, found: &mut Vec<(String, u64)>) -> bool {
+/// Adds the queues as they answer. Returns whether all of them have answered.
+async fn describe_queues(client: &Client, found: &mut Vec<QueueHealth>) -> bool {
     let Ok(queues) = client.list_queues().await else { return false };
     let mut is_complete = queues.len() <= CHECKED_QUEUES;
     let asked = stream::iter(queues)
@@ -250,16 +250,26 @@ async fn count_dead_letters(client: &Client, found: &mut Vec<(String, u64)>) -> 
         .map(async |it| client.queue(&it.name).describe().await);
     let mut asked = pin!(asked.buffer_unordered(limits::SURVEY_GROUPS_IN_PARALLEL));
     while let Some(answer) = asked.next().await {
-        is_complete &=
-            answer.as_ref().is_ok_and(|it| it.partitions.iter().all(|it| it.error.is_none()));
-        found.extend(answer.map(|it| {
-            (
-                it.definition.name,
-                it.partitions.iter().map(|it| it.dead).fold(0, u64::saturating_add),
-            )
-        }));
+        is_complete &= answer.is_ok();
+        found.extend(answer.map(queue_health));
     }
     is_complete
+}
+
+fn queue_health(QueueDescription { definition, partitions }: QueueDescription) -> QueueHealth {
+    let sum = |count: fn(&QueuePartition) -> u64| {
+        partitions.iter().map(count).fold(0, u64::saturating_add)
+    };
+    let settings = definition.settings.into_iter().map(|it| (it.name, it.value)).collect();
+    QueueHealth {
+        name: definition.name,
+        available: sum(|it| it.backlog.saturating_add(it.ready)),
+        leased: sum(|it| it.leased),
+        dead: sum(|it| it.dead),
+        has_workers: partitions.iter().any(|it| !it.workers.is_empty()),
+        forwards: duramen_queue::keys::forward_topic(&settings).is_some(),
+        is_complete: partitions.iter().all(|it| it.error.is_none()),
+    }
 }
 
 #[cfg(test)]

@@ -437,6 +437,7 @@ fn json_with_problems(topic: TopicDescription, problems: &Problems) -> TopicJson
             .map(|partition| partition_json(partition, problems))
             .collect(),
         config: config.collect(),
+        bytes: None,
         tier: None,
     }
 }

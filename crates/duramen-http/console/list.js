@@ -140,6 +140,7 @@ export function topicTabs(topic, selected) {
     ["Partitions", route(["topics", topic])],
     ["Messages", route(["messages"], { topic })],
     ["Groups", route(["topics", topic, "groups"])],
+    ["Queues", route(["topics", topic, "queues"])],
     ["Settings", route(["topics", topic, "settings"])],
   ];
   return tabs(all.map(([label, target]) => [label, target, label === selected]));

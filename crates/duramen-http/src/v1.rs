@@ -135,6 +135,7 @@ fn routes() -> Vec<Route> {
         route("DELETE /v1/topics/{topic}", topics::delete, "Deletes a topic and its records"),
         route("GET /v1/topics/{topic}/history", history::topic, "Returns the rates of the last hour"),
         route("GET /v1/topics/{topic}/groups", groups::readers::list, "Lists the groups of a topic with their lag in it"),
+        route("GET /v1/topics/{topic}/queues", queues::of_topic, "Lists the queues that read a topic"),
         route("GET /v1/topics/{topic}/records", records::read, "Reads, searches or follows records"),
         route("POST /v1/topics/{topic}/records", produce::raw, "Stores the body as the value of a record").guarded(produce::authorize),
         route("POST /v1/topics/{topic}/produce", produce::json, "Stores records").guarded(produce::authorize),

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use self::findings::Subject;
 pub use self::findings::{Findings, FindingsJson};
-pub use self::workloads::{CHECKED_QUEUES, Workloads};
+pub use self::workloads::{CHECKED_QUEUES, QueueHealth, Workloads};
 use crate::numbers::count;
 use crate::objects::{ClusterJson, GroupJson, NodeJson, ReasonJson};
 use crate::tier::TierReport;

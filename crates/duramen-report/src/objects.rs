@@ -61,6 +61,10 @@ pub struct TopicJson {
     pub replication_factor: u32,
     pub partitions: Vec<PartitionJson>,
     pub config: Vec<ConfigJson>,
+    /// The size on disk of one replica of each partition. Only the JSON API has it, for a caller who
+    /// may describe the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bytes: Option<u64>,
     /// Only for a tiered topic.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tier: Option<TierJson>,

@@ -3,6 +3,7 @@
 import base64
 import io
 import json
+import re
 from datetime import date, datetime
 from decimal import Decimal
 
@@ -13,6 +14,9 @@ import pytest
 from conftest import Cluster
 from http_api import Api
 from secured import HOST, HTTP, KAFKA, PATIENCE, wait_for
+from strict_store import StrictStore
+from test_tier_store import OBJECT
+from test_tier_store import Nodes as TieredNodes
 
 
 @pytest.fixture
@@ -194,6 +198,58 @@ def test_topics_are_sorted_and_list_their_groups(page, audit, nodes, group):
     assert [(row["Group"], row["Lag in records"]) for row in page.rows("groups")] == [(group, "5")]
     audit()
     page.open(f"topics/{group}-b/groups", "no consumer groups")
+
+
+def figures(page):
+    script = "return [...scope.querySelectorAll('.stats > div')].map((it) => [...it.children].map((it) => it.textContent))"
+    return dict(page.run(script))
+
+
+def test_topic_shows_its_size_retention_and_queues(page, audit, nodes, queue):
+    topic = f"{queue}-read"
+    nodes.command(f"topic create {topic} --config retention.ms=365d --config retention.bytes=2GB")
+    nodes.command(f"queue create {topic}-mail --topic {topic}")
+    nodes.produce(topic, [{"value": "x"}] * 3)
+    page.open(f"topics/{topic}")
+    assert {"Retention": "365 d", "Limit per partition": "2 GB"}.items() <= figures(page).items()
+    page.until(lambda: re.fullmatch(r"[1-9][\d.]* k?B", figures(page)["Size on disk"]))
+    page.click("Queues")
+    page.until(lambda: [(row["Queue"], row["Ready"]) for row in page.rows("queues")] == [(f"{topic}-mail", "3")])
+    audit()
+    nodes.command(f"topic create {topic}-keys --config cleanup.policy=compact")
+    page.open(f"topics/{topic}-keys")
+    assert figures(page)["Retention"] == "compacted"
+
+
+def test_first_number_of_a_queue_is_what_waits_for_a_worker(page, nodes, queue):
+    nodes.command(f"dlq redrive {queue}")
+    nodes.produce(queue, [{"value": "new"}] * 4)
+    [counts] = nodes.query(f"queue describe {queue}")["partitions"]
+    assert (counts["backlog"], counts["ready"]) == (4, 3)
+    page.open(f"queues/{queue}/partitions")
+    assert next(iter(figures(page).items())) == ("Ready for a worker", "7")
+    assert column(page, "Partitions", "Ready") == ["7"]
+    page.open(f"queues?search={queue}")
+    assert list(page.rows("queues")[0].items())[2] == ("Ready", "7")
+
+
+def test_failed_read_is_an_error_and_no_count(page, tmp_path):
+    with StrictStore() as store, TieredNodes(tmp_path, 1, store) as node:
+        node.start_on("tier")
+        node.write_cold(["old"])
+        node("produce history", "new\n")
+        wait_for(lambda: node.tier().get("tier_end_offset") == 2)
+        oldest = store.keys(OBJECT)[0]
+        store.refuse = lambda it: (403, "InvalidObjectState") if it.key == oldest else None
+        # A catalog may have loaded the record into the cache.
+        node.stop([1])
+        node.start_on("tier")
+        page.url = f"http://{HOST}:{node.port(1, HTTP)}/"
+        page.open("messages?topic=history&from=first")
+        page.see("InvalidObjectState", "[role=alert]")
+        assert "0 records" not in page.text() and "no records" not in page.text()
+        page.driver.get("about:blank")
+        store.shutdown()
 
 
 def test_search_up_to_a_time_is_exported_whole(page, nodes, name, tmp_path):

@@ -47,6 +47,14 @@ def test_repeated_failures_of_reads_fire_an_alert(tmp_path):
     check(tmp_path, series, [{"expr": firing, "eval_time": f"{at}m", "exp_samples": it} for at, it in expected.items()])
 
 
+def test_backlog_that_no_worker_takes_fires_an_alert(tmp_path):
+    ages = {"abandoned": "0+60x30", "served": "5+0x30"}
+    series = [{"series": f'duramen_queue_oldest_seconds{{queue="{queue}"}}', "values": values} for queue, values in ages.items()]
+    expected = {20: [], 21: [{"labels": '{queue="abandoned"}', "value": 1}]}
+    firing = 'count by (queue) (ALERTS{alertstate="firing"})'
+    check(tmp_path, series, [{"expr": firing, "eval_time": f"{at}m", "exp_samples": it} for at, it in expected.items()])
+
+
 def check(tmp_path, series, checks):
     tests = [{"interval": "1m", "input_series": series, "promql_expr_test": checks}]
     (tmp_path / "test.yml").write_text(yaml.dump({"rule_files": [str(DEPLOY / "monitoring/alerts.yml")], "tests": tests}))

@@ -89,6 +89,7 @@ def test_every_query_finds_a_series(tmp_path, request):
     (tmp_path / "prometheus.yml").write_text(yaml.dump(config))
     start("prometheus --config.file prometheus.yml --storage.tsdb.path series")
     wait_for(lambda: succeeds(f"{PROGRAM} topic create orders --replicas 1"))
+    run(f"{PROGRAM} queue create orders --topic orders")
     run(f"{PROGRAM} produce orders", input="first\nsecond\n")
     run(f"{PROGRAM} consume orders --group shop --offset first --count 1")
     wait_for(lambda: succeeds("promtool query instant http://127.0.0.1:9090 up"))

@@ -284,7 +284,7 @@ class Browser {
   drawNothing({ state, remaining }) {
     const { key, filter, until, from } = this.fields;
     if (state === "reading") return this.isTail ? empty("Waiting for new records") : loading();
-    if (this.isTail || (state !== "end" && remaining !== 0)) return null;
+    if (this.isTail || state === "error" || (state !== "end" && remaining !== 0)) return null;
     const fromFirst =
       from !== "first" &&
       linkButton("Start at the first record", route(["messages"], { topic: this.topic, key, filter, from: "first" }));

@@ -32,6 +32,7 @@ const EXAMPLES = 3;
 const ADVICE = {
   "group-stuck": "Open a group to see what delays it.",
   "group-idle": "Start their consumers, or delete the groups that you no longer need.",
+  "queue-idle": "Start their workers, or delete the queues that you no longer need.",
   "dead-letters": "Open a queue to see the errors, and to redrive or drop its dead letters.",
   "not-checked": "The checks need all nodes, and the permission to describe all topics and groups.",
 };

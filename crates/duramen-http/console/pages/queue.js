@@ -51,8 +51,11 @@ const STATES = {
   parked: ["Parked", "Produced at", "Parked messages wait behind a dead letter with the same key."],
 };
 
-/** @param {Queue} queue @param {import("../types").State | "backlog"} state */
+/** @param {Queue} queue @param {import("../types").State} state */
 const total = ({ partitions }, state) => sum(partitions.map((partition) => partition[state]));
+
+/** Counts the messages that wait for a worker, examined or not. @param {Queue["partitions"][0]} partition */
+const available = ({ backlog, ready }) => sum([backlog, ready]);
 
 /** @param {import("../types").Place} message */
 const idOf = ({ topic, partition, offset }) => `${topic}/${partition}/${offset}`;
@@ -139,8 +142,10 @@ function drawCounts(queue) {
     );
   const workers = new Set(partitions.flatMap((partition) => partition.workers ?? [])).size;
   return html`${stats([
-    ["Unread backlog", html`<a href=${route(["queues", name, "ready"])}>${count(total(queue, "backlog"))}</a>`],
-    ["Ready", linked("ready")],
+    [
+      "Ready for a worker",
+      html`<a href=${route(["queues", name, "ready"])}>${count(sum(partitions.map(available)))}</a>`,
+    ],
     ["Leased", linked("leased")],
     ["Waiting", linked("waiting")],
     ["Dead letters", linked("dead"), Boolean(total(queue, "dead")) && "critical"],
@@ -165,8 +170,7 @@ function drawPartitions({ partitions }, explanations, pager) {
       "Partition",
       ({ topic, partition }) => rowLink(route(["messages"], { topic, partition }), `${topic}/${partition}`),
     ],
-    ["Backlog", ({ backlog }) => count(backlog), "number"],
-    ["Ready", ({ ready }) => count(ready), "number minor"],
+    ["Ready", (partition) => count(available(partition)), "number"],
     ["Leased", ({ leased }) => count(leased), "number minor"],
     ["Waiting", ({ waiting }) => count(waiting), "number minor"],
     ["Dead", ({ dead }) => count(dead), "number"],

@@ -9,13 +9,19 @@ import { createQueue } from "./queue-changes.js";
 /** @param {import("../page.js").Page} page */
 export function show(page) {
   page.head("Queues", { actions: button("Create queue", createQueue, "primary") });
+  addQueues(page, ["queues"]);
+}
+
+/** Lists all queues, or those of a topic. @param {import("../page.js").Page} page @param {string[]} names */
+export function addQueues(page, names) {
   const path = addList(page, {
     noun: "queues",
+    names,
     whenEmpty: () =>
       empty(
         "There are no queues yet",
         "A queue shares the records of topics among workers, with retries and dead letters.",
-        snippet("duramen queue create NAME"),
+        snippet(`duramen queue create NAME${names.length > 1 ? " --topic TOPIC" : ""}`),
       ),
     columns: [
       [
@@ -24,9 +30,8 @@ export function show(page) {
           html`${rowLink(route(["queues", queue.name]), queue.name)} ${!queue.is_complete && badge("warning", "counts incomplete")}`,
       ],
       ["Topics", ({ topics }) => topics.map(({ topic }) => topic).join(", "), "clip minor"],
+      ["Ready", ({ available }) => count(available), "number", "available"],
       ["Workers", ({ workers }) => count(workers), "number minor", "workers"],
-      ["Backlog", ({ backlog }) => count(backlog), "number", "backlog"],
-      ["Ready", ({ ready }) => count(ready), "number minor", "ready"],
       ["Leased", ({ leased }) => count(leased), "number minor", "leased"],
       ["Waiting", ({ waiting }) => count(waiting), "number minor", "waiting"],
       ["Dead letters", ({ dead }) => (dead ? badge("critical", count(dead)) : count(dead)), "number", "dead"],

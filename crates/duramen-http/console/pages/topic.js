@@ -23,8 +23,16 @@ import {
   sum,
 } from "../view.js";
 import { addGroups } from "./groups.js";
+import { addQueues } from "./queues.js";
 
 /** @typedef {import("../types").Topic} Topic */
+
+/** @type {Map<string | undefined, string>} */
+const TABS = new Map([
+  ["groups", "Groups"],
+  ["queues", "Queues"],
+  ["settings", "Settings"],
+]);
 
 /** @param {import("../page.js").Page} page @param {string} name @param {string} [tab] */
 export function show(page, name, tab) {
@@ -41,7 +49,8 @@ export function show(page, name, tab) {
     commands: [["topic", "describe", { operand: name }]],
     requests: [{ path }, { path: `${path}/history` }],
   });
-  page.add(topicTabs(name, isSettings ? "Settings" : tab === "groups" ? "Groups" : "Partitions"));
+  page.add(topicTabs(name, TABS.get(tab) ?? "Partitions"));
+  if (tab === "queues") return addQueues(page, ["topics", name, "queues"]);
   if (tab === "groups") return addGroups(page, ["topics", name, "groups"]);
   if (isSettings) return void page.live(() => page.get(path), drawSettings, 5000);
   const pager = new Pager(() => live.redraw());
@@ -57,12 +66,31 @@ export function show(page, name, tab) {
 const recordsIn = ({ high_watermark: end, log_start_offset: start }) =>
   end == null || start == null ? null : end - start;
 
+/** Returns the figures that say how long records stay. @param {Topic} topic @returns {[string, string][]} */
+function retention({ config }) {
+  const value = (/** @type {string} */ name) => config.find((setting) => setting.name === name)?.value;
+  const policy = value("cleanup.policy");
+  // The settings need their own permission.
+  if (policy == null) return [["Retention", duration(null)]];
+  if (policy === "compact") return [["Retention", "compacted"]];
+  const ms = Number(value("retention.ms"));
+  const size = Number(value("retention.bytes"));
+  const title = policy === "delete" ? "Retention" : "Retention, also compacted";
+  /** @type {[string, string][]} */
+  const figures = [[title, ms < 0 ? "unlimited" : duration(ms)]];
+  if (size >= 0) figures.push(["Limit per partition", bytes(size)]);
+  return figures;
+}
+
 /** @param {Topic} topic @param {import("../types").TopicHistory} history @param {Pager} pager */
 function draw(topic, history, pager) {
   const { name, partitions } = topic;
   const unhealthy = partitions.filter((one) => one.leader == null || one.in_sync.length < one.replicas.length).length;
+  const records = partitions.map(recordsIn);
   return html`${stats([
-    ["Records", count(sum(partitions.map(recordsIn)))],
+    ["Records", count(records.includes(null) ? null : sum(records))],
+    ["Size on disk", bytes(topic.bytes)],
+    ...retention(topic),
     ["Partitions", count(partitions.length)],
     ["Replicas", count(topic.replication_factor)],
     [

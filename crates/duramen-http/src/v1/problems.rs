@@ -50,9 +50,8 @@ pub(super) async fn get(context: Context, _: Nothing, _: Nothing) -> Reply<Findi
     if !has_all_groups {
         findings.add_unchecked("some consumer groups could not be described");
     }
-    let has_all_queues = has_all_queues && queues.iter().all(|queue| queue.is_complete);
-    let dead_letters = queues.into_iter().map(|queue| (queue.name, queue.dead)).collect();
-    doctor::Workloads { transactions, dead_letters, has_all_queues }.check(&mut findings);
+    let queues = queues.into_iter().map(doctor::QueueHealth::from).collect();
+    doctor::Workloads { transactions, queues, has_all_queues }.check(&mut findings);
     Ok(findings.json(limits::FINDING_LINES))
 }
 

@@ -6,8 +6,9 @@ pub(super) mod messages;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use duramen_broker::{BrokerError, QueueDefinition, Source};
+use duramen_broker::{BrokerError, Operation, QueueDefinition, Resource, Source};
 use duramen_queue::Summary;
+use duramen_report::doctor::QueueHealth;
 use duramen_report::objects::ConfigJson;
 use duramen_types::Timestamp;
 use futures::{StreamExt as _, stream};
@@ -36,19 +37,30 @@ pub(super) struct QueueList {
 /// The sums over the partitions of a queue.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct QueueRow {
-    pub(super) name: String,
+    name: String,
     topics: Vec<QueueTopic>,
+    /// The messages that wait for a worker: `backlog` and `ready`.
+    available: u64,
     backlog: u64,
     ready: u64,
     leased: u64,
     waiting: u64,
-    pub(super) dead: u64,
+    dead: u64,
     parked: u64,
     /// The append time of the next message to deliver.
     oldest: Option<i64>,
     workers: usize,
     /// Whether all partitions have answered.
-    pub(super) is_complete: bool,
+    is_complete: bool,
+    #[serde(skip)]
+    forwards: bool,
+}
+
+impl From<QueueRow> for QueueHealth {
+    fn from(row: QueueRow) -> Self {
+        let QueueRow { name, available, leased, dead, workers, forwards, is_complete, .. } = row;
+        Self { name, available, leased, dead, has_workers: workers > 0, forwards, is_complete }
+    }
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
@@ -94,9 +106,27 @@ enum QueuePartition {
 }
 
 pub(super) async fn list(context: Context, query: ListQuery, _: Nothing) -> Reply<QueueList> {
+    list_where(&context, &query, |_| true).await
+}
+
+/// Lists the queues of a topic, with their counts in all their topics.
+pub(super) async fn of_topic(context: Context, query: ListQuery, _: Nothing) -> Reply<QueueList> {
+    let topic: String = context.path("topic")?;
+    context.session.authorize(Operation::Describe, Resource::Topic(&topic))?;
+    context.topic(&topic)?;
+    list_where(&context, &query, |queue| queue.topics.iter().any(|(name, _)| *name == topic)).await
+}
+
+async fn list_where(
+    context: &Context,
+    query: &ListQuery,
+    is_listed: impl Fn(&QueueDefinition) -> bool,
+) -> Reply<QueueList> {
     let _turn = context.shared.start_survey().await?;
-    let (queues, page) = query.candidates(definitions(&context)?, |queue| &queue.name)?;
-    let (queues, page) = query.sorted(rows(&context, queues).await, page)?;
+    let mut queues = definitions(context)?;
+    queues.retain(is_listed);
+    let (queues, page) = query.candidates(queues, |queue| &queue.name)?;
+    let (queues, page) = query.sorted(rows(context, queues).await, page)?;
     Ok(QueueList { queues, page })
 }
 
@@ -131,6 +161,8 @@ fn row(queue: QueueDefinition, summaries: Option<&Summaries>) -> QueueRow {
     QueueRow {
         name: queue.name,
         topics: topics(queue.topics),
+        forwards: duramen_queue::keys::forward_topic(&queue.settings).is_some(),
+        available: sum(|it| it.backlog.saturating_add(it.ready)),
         backlog: sum(|it| it.backlog),
         ready: sum(|it| it.ready),
         leased: sum(|it| it.leased),

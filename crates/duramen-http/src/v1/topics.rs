@@ -165,7 +165,9 @@ pub(super) async fn topic_json(context: &Context, topic: TopicDescription) -> Re
         explicit,
         documentation: documentation.into(),
     };
+    let bytes = merged.first().and_then(|it| it.partitions.iter().map(|it| it.bytes).sum());
     Ok(TopicJson {
+        bytes,
         name: topic.name,
         id: topic.id.to_string(),
         replication_factor: topic.replication_factor,

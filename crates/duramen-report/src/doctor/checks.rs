@@ -261,6 +261,13 @@ pub(super) const GROUP_IDLE: Check = Check {
     advice: "start their consumers, or: duramen group delete GROUP",
 };
 
+pub(super) const QUEUE_IDLE: Check = Check {
+    severity: Severity::Note,
+    name: "queue-idle",
+    problem: "queues without workers have a backlog",
+    advice: "start their workers, or: duramen queue delete QUEUE",
+};
+
 pub(super) const OPEN_TRANSACTION: Check = Check {
     severity: Severity::Warning,
     name: "open-transaction",
