@@ -242,8 +242,23 @@ def test_record_is_sent_before_the_input_ends(shell, options, start):
 def test_settings_are_echoed_in_words(shell):
     printed = shell.run("queue create T --set ttl=3600 --set lease=PT1M --set start=2018-02-03")
     assert 'ttl: "3600" is 3.6 seconds' in shell.notes and b"lease=60s" in printed and b"2018-02-03T00:00:00.000Z" in printed
-    assert b"1500000000" in shell.run("topic alter T -c retention.bytes=1.5G -c retention.ms=30")
+    assert b"1500MB" in shell.run("topic alter T -c retention.bytes=1.5G -c retention.ms=30")
     assert "1,500,000,000 bytes" in shell.notes and "30 milliseconds" in shell.notes
+
+
+def test_settings_are_described_with_units(shell):
+    shell.run("topic alter T -c retention.ms=365d")
+    described = dict(re.findall(r"(?m)^(\S+\.(?:ms|bytes)) +(.*?) +(?:topic|default)$", shell.run("topic describe T").decode()))
+    expected = {"retention.ms": "365d", "retention.bytes": "unlimited", "segment.bytes": "256MiB", "local.retention.ms": "-2 (as retention.ms)"}
+    assert expected.items() <= described.items()
+
+
+def test_local_retention_without_a_tier_has_a_note(shell):
+    for line in ["topic alter T -c local.retention.ms=1d", "topic create untiered -c local.retention.bytes=1GiB"]:
+        shell.run(line)
+        assert "has no effect without remote.storage.enable=true" in shell.notes
+    shell.run("topic alter T -c retention.ms=30d")
+    assert shell.notes == ""
 
 
 def test_lower_retention_asks_on_a_terminal(shell):
@@ -330,9 +345,10 @@ def test_unlimited_is_accepted_where_it_is_printed(shell):
     keys = re.findall(r"(\S+) +unlimited", shell.run("topic describe T").decode())
     assert keys
     options = " ".join(f"-c {key}=unlimited" for key in [*keys, "retention.ms"])
+    stored = dict.fromkeys(keys, 2**63 - 1) | {"retention.ms": -1, "retention.bytes": -1}
     for command in ["alter T", "create boundless"]:
         config = json.loads(shell.run(f"topic {command} {options} --json"))["config"]
-        assert {it["name"]: int(it["value"]) for it in config if it["explicit"]} == dict.fromkeys(keys, 2**63 - 1) | {"retention.ms": -1}
+        assert {it["name"]: int(it["value"]) for it in config if it["explicit"]} == stored
     shell.run("topic alter T -c segment.bytes=unlimited", code=1)
     assert "unlimited" in shell.notes
 

@@ -254,6 +254,14 @@ def test_uploads_continue_after_a_loss_but_not_into_an_outdated_copy(tmp_path, s
         assert os.path.basename(lost) in nodes("doctor", codes=[1])
 
 
+def test_local_retention_below_a_segment_has_a_note(node):
+    node.start_on("tier")
+    for name, options, has_note in [("large", "", True), ("small", "-c segment.bytes=1MiB", False)]:
+        node.printed = ""
+        node.run(f"topic create {name} -c remote.storage.enable=true -c local.retention.bytes=1MiB {options}", login="")
+        assert ("whole segments of up to 256MiB" in node.printed) == has_note
+
+
 def test_denied_writes_fail_the_check(node, store):
     node.start_on("tier")
     node(f"topic create history {TIERED}")

@@ -5,6 +5,7 @@ mod moves;
 mod partitions;
 mod settings;
 mod tier;
+mod units;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -172,7 +173,7 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), CliError> {
     let mut topic =
         NewTopic::new(&args.name).partitions(args.partitions).replication_factor(args.replicas);
     settings::echo(&args.config);
-    for (key, value) in args.config.into_iter().map(settings::resolve_unlimited) {
+    for (key, value) in args.config.iter().cloned().map(settings::resolve_unlimited) {
         topic = topic.config(key, value);
     }
     if args.validate_only {
@@ -186,6 +187,7 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), CliError> {
         }
         Err(error) => return Err(error.into()),
     };
+    settings::note_local_retention(&args.config, &described);
     if context.json {
         return output::json(&topic_json(described));
     }
@@ -247,7 +249,7 @@ async fn alter(args: AlterArgs, context: &Context) -> Result<(), CliError> {
     Box::pin(settings::confirm_tier(&admin, &args)).await?;
     Box::pin(settings::confirm_retention(&admin, &args, context)).await?;
     let set: BTreeMap<String, String> =
-        args.config.into_iter().map(settings::resolve_unlimited).collect();
+        args.config.iter().cloned().map(settings::resolve_unlimited).collect();
     let default = args.reset.iter().any(|key| key == "cleanup.policy").then_some("delete");
     if let Some(policy) = set.get("cleanup.policy").map(String::as_str).or(default) {
         partitions::confirm_policy((&admin, &args.client), &args.name, policy, args.growth.yes)
@@ -276,11 +278,12 @@ async fn alter(args: AlterArgs, context: &Context) -> Result<(), CliError> {
         }
     }
     let topic = admin.alter_topic(&args.name, set, args.reset).await?;
+    settings::note_local_retention(&args.config, &topic);
     if context.json {
         return output::json(&topic_json(topic));
     }
     let rows = topic.config.into_iter().filter(|entry| entry.explicit);
-    let rows: Vec<Vec<String>> = rows.map(|entry| vec![entry.name, entry.value]).collect();
+    let rows = rows.map(|it| vec![it.name.clone(), units::show(&it.name, &it.value)]).collect();
     output::line(&format!("altered {}; its settings are now:", topic.name))?;
     table::print(&["KEY", "VALUE"], rows)
 }
@@ -389,9 +392,7 @@ fn print(
     }
     let rows = config.iter().map(|entry| {
         let origin = origin(&entry.name, entry.explicit.then_some("topic"));
-        let is_unlimited = entry.value.parse::<i64>() == Ok(i64::MAX);
-        let value = if is_unlimited { "unlimited".to_owned() } else { entry.value.clone() };
-        vec![entry.name.clone(), value, origin.into()]
+        vec![entry.name.clone(), units::show(&entry.name, &entry.value), origin.into()]
     });
     table::print(&["KEY", "VALUE", "SET BY"], rows.collect())
 }

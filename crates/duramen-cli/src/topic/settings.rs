@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use duramen_client::{Admin, Start};
+use duramen_client::{Admin, Start, TopicDescription};
 use duramen_command::confirm::{ConfirmArgs, would_ask};
 use duramen_command::context::Context;
 use duramen_command::error::CliError;
@@ -15,7 +15,7 @@ use duramen_report::numbers::{count, grouped};
 use duramen_types::describe_duration;
 use indicatif::DecimalBytes;
 
-use super::AlterArgs;
+use super::{AlterArgs, units};
 use crate::survey::Surveyor;
 
 pub(super) fn echo(settings: &[(String, String)]) {
@@ -24,6 +24,31 @@ pub(super) fn echo(settings: &[(String, String)]) {
             Some("ms") => values::echo_duration(key, value),
             Some("bytes") => values::echo_size(key, value),
             _ => {}
+        }
+    }
+}
+
+/// Says if a local retention that was just set does less than it seems to.
+pub(super) fn note_local_retention(settings: &[(String, String)], topic: &TopicDescription) {
+    let value = |key: ConfigKey| {
+        topic.config.iter().find(|it| it.name == key.name()).map(|it| it.value.as_str())
+    };
+    let number = |key: ConfigKey| value(key).and_then(|it| it.parse::<u64>().ok());
+    for key in [ConfigKey::LocalRetentionMs, ConfigKey::LocalRetentionBytes] {
+        let name = key.name();
+        let Some(limit) = number(key).filter(|_| settings.iter().any(|it| it.0 == name)) else {
+            continue;
+        };
+        if value(ConfigKey::RemoteStorageEnable) == Some("false") {
+            output::note(&format!("{name} has no effect without remote.storage.enable=true"));
+        } else if key == ConfigKey::LocalRetentionBytes
+            && let Some(segment) = number(ConfigKey::SegmentBytes).filter(|it| *it > limit)
+        {
+            let segment = units::show(ConfigKey::SegmentBytes.name(), &segment.to_string());
+            output::note(&format!(
+                "{name}: the disks keep whole segments of up to {segment}; to keep less, lower \
+                 segment.bytes"
+            ));
         }
     }
 }
