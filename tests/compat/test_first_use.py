@@ -8,7 +8,7 @@ import signal
 import subprocess
 
 import pytest
-from secured import ADMIN, GRPC, HOST, HTTP, PATIENCE, PROGRAM, Servers, wait_for
+from secured import ADMIN, GRPC, HOST, HTTP, PATIENCE, PEER, PROGRAM, Servers, wait_for
 
 
 @pytest.fixture
@@ -123,6 +123,21 @@ def test_consume_reads_a_range_of_time(one):
     assert one.run("replay days --until 2018-02-02 --to day --state replayed", "").startswith("1 record from")
     assert "--since is after --until" in one.run("consume days --since today --until yesterday", "", code=2)
     assert "--group" in one.run("consume days --until now --group g", "", code=2)
+
+
+def test_certificate_without_the_address_of_its_node_is_named_at_the_start(tmp_path):
+    with Servers(tmp_path, 2) as servers:
+        servers.run("certs create --node 1=elsewhere.example", "")
+        listen = f"--listen {HOST}:{servers.port(1, GRPC)}"
+        error = servers.run(f"server --id 1 --dir data-1 {listen} --seed {servers.addresses(GRPC)} --tls-dir certs/node-1", "", code=2)
+        assert f"certificate lacks the host of {HOST}:{servers.port(1, PEER)}" in error
+
+
+def test_single_node_only_warns_of_an_address_that_its_certificate_lacks(tmp_path):
+    with Servers(tmp_path, 1, "--advertise-peer localhost:1 --advertise-kafka localhost:2") as servers:
+        servers.create_certificates()
+        servers.start([1])
+        wait_for(lambda: re.findall(r"lacks the host of (\S+),", servers.read("1.log")) == ["localhost:1", "localhost:2"])
 
 
 def test_results_are_in_words(one):

@@ -80,14 +80,19 @@ impl Net for TlsNet {
     }
 }
 
+/// Returns the name that the certificate of the server at `host:port` must have.
+pub(super) fn server_name(address: &str) -> Result<ServerName<'static>, TlsError> {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+    ServerName::try_from(host.to_owned()).map_err(TlsError::invalid(host))
+}
+
 /// Connects to `host:port` and verifies that the server's certificate is for `host`.
 pub(super) async fn connect(
     net: &dyn Net,
     config: &Arc<ClientConfig>,
     address: &str,
 ) -> io::Result<TlsStream<Connection>> {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
-    let name = ServerName::try_from(host.to_owned()).map_err(TlsError::invalid(host))?;
+    let name = server_name(address)?;
     let socket = ReadAhead::default().wrap(net.connect(address).await?);
     let connected = TlsConnector::from(Arc::clone(config)).connect(name, socket).await;
     let mut stream = connected.map_err(|error| TlsError::of(&error).map_or(error, Into::into))?;

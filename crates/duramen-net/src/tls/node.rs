@@ -41,6 +41,12 @@ impl NodeTls {
         Ok(Self { store: Arc::new(Store::open(env, dir, node)?), plaintext, log: Arc::default() })
     }
 
+    /// Whether those who connect to `host:port` accept the name in the node's certificate.
+    #[must_use]
+    pub fn is_valid_for(&self, address: &str) -> bool {
+        client::server_name(address).is_ok_and(|name| self.store.trust().has_name(&name))
+    }
+
     /// Creates an acceptor for clients, whose certificates are optional.
     #[must_use]
     pub fn clients(&self) -> Acceptor {

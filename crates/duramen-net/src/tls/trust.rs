@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use duramen_env::{Disk, OpenMode};
 use duramen_types::NameKind;
-use rustls::client::{Resumption, WebPkiServerVerifier};
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime};
+use rustls::client::{Resumption, WebPkiServerVerifier, verify_server_name};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, ServerConfig};
 use x509_parser::extensions::GeneralName;
@@ -129,6 +129,14 @@ impl Trust {
             node_verifier,
             client_verifier,
         })
+    }
+
+    /// Whether the node's own certificate is valid for a name.
+    pub(super) fn has_name(&self, name: &ServerName<'_>) -> bool {
+        let chain: Vec<CertificateDer<'_>> =
+            pem::sections(NODE_FILE, &self.files.chain).unwrap_or_default();
+        let own = chain.first().and_then(|it| ParsedCertificate::try_from(it).ok());
+        own.is_some_and(|own| verify_server_name(&own, name).is_ok())
     }
 
     /// Describes a chain that a handshake has verified.

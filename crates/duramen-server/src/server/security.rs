@@ -39,6 +39,7 @@ impl Security {
         let tls = NodeTls::open(env, dir, config.id, plaintext).map_err(|error| {
             CliError::Failed(format!("could not use --tls-dir {}: {error}", dir.display()))
         })?;
+        check_names(config, &tls)?;
         env.net = Arc::new(tls.clone());
         Ok(Self { tls: Some(tls) })
     }
@@ -89,6 +90,32 @@ impl Security {
         }
         tasks
     }
+}
+
+/// Rejects a certificate with which the node could not join, and warns of one that clients reject.
+fn check_names(config: &ServerConfig, tls: &NodeTls) -> Result<(), CliError> {
+    let problem = |address: &str, others: &str| {
+        format!(
+            "the node's certificate lacks the host of {address}, so {others} cannot connect: issue \
+             one with that host (duramen certs create --help), or advertise another address"
+        )
+    };
+    let peer = &config.advertise_peer;
+    if !tls.is_valid_for(peer) {
+        let may_be_alone = matches!(&config.seeds[..], [seed] if *seed == config.advertise || tls.is_valid_for(seed));
+        if !may_be_alone {
+            return Err(CliError::Usage(problem(peer, "other nodes")));
+        }
+        tracing::warn!("{}", problem(peer, "other nodes"));
+    }
+    let external = &config.external.advertised;
+    let kafka = config.kafka_listen.as_ref().map(|_| &config.advertise_kafka);
+    for address in [&config.advertise, &external.client, &external.kafka].into_iter().chain(kafka) {
+        if !address.is_empty() && !tls.is_valid_for(address) {
+            tracing::warn!("{}", problem(address, "clients that check it"));
+        }
+    }
+    Ok(())
 }
 
 /// Offers a setup token until the cluster has an administrator, and then deletes its file.
