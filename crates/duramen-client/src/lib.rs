@@ -29,6 +29,7 @@
 //! |---|---|---|
 //! | `gzip`, `lz4`, `snappy` | yes | reads and writes the codec |
 //! | `zstd-read` | yes | reads zstd |
+//! | `json` | no | converts values to and from JSON, with serde |
 //! | `zstd` | no | writes zstd and reads it faster; needs a C compiler |
 //! | `tls` | no | connects to secured clusters; needs a C compiler |
 
@@ -111,7 +112,8 @@ pub use handler::HandlerError;
 pub use monitor::{ClientMetrics, ConnectionEvent, ConnectionEvents};
 pub use options::{ClientOptions, PartitionOffsets, RecordHeader, Start};
 pub use producer::{
-    Delivery, Producer, ProducerOptions, ProducerPosition, ProducerRecord, RecordMetadata,
+    Delivery, MultiProducer, Producer, ProducerOptions, ProducerPosition, ProducerRecord,
+    RecordMetadata,
 };
 pub use queue::{
     JobOptions, Message, PeekOptions, PeekPage, PeekedMessage, Queue, QueueChange, QueueDefinition,

@@ -237,6 +237,9 @@ pub(crate) const HANDLER_TIMEOUT: Duration = Duration::from_hours(1);
 /// Replaces longer time limits, which could overflow the clock.
 pub(crate) const FOREVER: Duration = Duration::from_hours(365 * 24);
 
+/// The topics of one producer. Each has a task that looks for new partitions.
+pub(crate) const PRODUCER_TOPICS_MAX: usize = 10_000;
+
 /// How often a consumer that is asked whether it is idle looks at its pending fetches.
 pub(crate) const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 

@@ -6,6 +6,7 @@ mod delivery;
 mod growing;
 mod in_flight;
 mod linger;
+mod multi;
 mod options;
 mod pace;
 mod sealed;
@@ -16,13 +17,13 @@ mod worker;
 mod tests;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use duramen_env::TaskHandle;
 use duramen_record::{HeaderRef, RecordRef, partition_for_key, record_bytes};
 use duramen_types::{PartitionId, ProducerEpoch, ProducerId, Sequence, TopicId};
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore, SetOnce};
 use tokio::time::Instant;
 
 use crate::ClientError;
@@ -33,6 +34,7 @@ use sealed::Taken;
 use worker::Worker;
 
 pub use delivery::{Delivery, RecordMetadata};
+pub use multi::MultiProducer;
 pub use options::{ProducerOptions, ProducerPosition, ProducerRecord};
 
 /// A producer for one topic. Clones share their state. Dropping the last one abandons undelivered
@@ -97,7 +99,7 @@ pub(crate) struct Shared {
     sticky: Mutex<Sticky>,
     closed: AtomicBool,
     /// The error that stopped the producer.
-    dead: OnceLock<ClientError>,
+    dead: SetOnce<ClientError>,
     /// The number of running flushes. While it is nonzero, batches do not linger.
     flushes: AtomicU64,
     linger_deadline: linger::LingerDeadline,
@@ -135,19 +137,30 @@ impl Producer {
         options: ProducerOptions,
     ) -> Result<Self, ClientError> {
         options.validate()?;
+        let room = Arc::new(Semaphore::new(options.in_flight_bytes));
+        Self::with_room(cluster, topic, options, room).await
+    }
+
+    /// The options must be valid. Other producers may share `room`.
+    async fn with_room(
+        cluster: Arc<Cluster>,
+        topic: &str,
+        options: ProducerOptions,
+        room: Arc<Semaphore>,
+    ) -> Result<Self, ClientError> {
         let topic = cluster.pin_topic(topic).await?;
         let draws_id = options.idempotent && options.position.is_none();
         let identity = if draws_id { Some(cluster.init_producer().await?) } else { None };
         let shared = Shared {
             cells: Growing::new(topic.partitions, || Cell::new(&cluster)),
-            room: Arc::new(Semaphore::new(options.in_flight_bytes)),
+            room,
             cluster,
             topic,
             options,
             identity,
             sticky: Mutex::default(),
             closed: AtomicBool::new(false),
-            dead: OnceLock::new(),
+            dead: SetOnce::new(),
             flushes: AtomicU64::new(0),
             linger_deadline: linger::LingerDeadline::default(),
         };
@@ -370,6 +383,15 @@ impl Shared {
             for cell in self.cells.iter() {
                 cell.wake.notify_one();
             }
+        }
+    }
+
+    /// Runs a call, unless the producer stops first. Its deliveries must then fail at once.
+    async fn unless_dead<T>(&self, call: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            result = call => Some(result),
+            _ = self.dead.wait() => None,
         }
     }
 

@@ -379,7 +379,9 @@ impl Worker {
             || Instant::now() + cluster.options.request_timeout,
             |batch| batch.expires,
         );
-        match tokio::time::timeout_at(end, cluster.refresh(&self.shared.topic)).await {
+        let refresh = tokio::time::timeout_at(end, cluster.refresh(&self.shared.topic));
+        let Some(refreshed) = self.shared.unless_dead(refresh).await else { return };
+        match refreshed {
             Ok(Err(
                 error @ (ClientError::TopicRecreated { .. } | ClientError::UnknownTopic { .. }),
             )) => self.shared.die(error),
@@ -399,7 +401,9 @@ impl Worker {
     /// Requests a new producer id and renumbers the waiting batches from 0. Returns whether it
     /// succeeded.
     async fn renew_identity(&mut self, cell: &Cell) -> bool {
-        match self.shared.cluster.init_producer().await {
+        let renewal = self.shared.unless_dead(self.shared.cluster.init_producer());
+        let Some(renewed) = renewal.await else { return false };
+        match renewed {
             Ok(identity) => {
                 tracing::debug!(partition = %self.partition, id = %identity.0, "new producer id");
                 self.identity = Some(identity);
