@@ -284,6 +284,9 @@ pub enum BrokerError {
     /// No worker replied to a request in time.
     #[error("no worker replied within {}ms", .0.as_millis())]
     NoReply(Duration),
+    /// A request has become a dead letter, or no queue reads its topic.
+    #[error("{0}")]
+    NoReplyExpected(String),
     /// The answer of a leader does not fit the call.
     #[error("the partition's leader sent an unexpected answer")]
     UnexpectedAnswer,
@@ -340,6 +343,7 @@ impl BrokerError {
             | Self::SteppedAside(_)
             | Self::Deadline(_)
             | Self::NoReply(_)
+            | Self::NoReplyExpected(_)
             | Self::TooManyProducers
             | Self::UnissuedProducer { .. }
             | Self::Overloaded

@@ -174,7 +174,8 @@ fn details(error: &BrokerError, wire: &v1::Error) -> ErrorDetails {
             details.add_bad_request_violation(field, &wire.message);
         }
         // A retry could store the records twice.
-        BrokerError::UnknownOutcome | BrokerError::NoReply(_) => {}
+        BrokerError::UnknownOutcome | BrokerError::NoReply(_) | BrokerError::NoReplyExpected(_) => {
+        }
         _ if error.kind() == ErrorKind::Retry || status_code(wire.code()) == Code::Unavailable => {
             details.set_retry_info(Some(error.retry_after()));
         }

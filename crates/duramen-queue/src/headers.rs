@@ -21,6 +21,8 @@ pub const MESSAGE_ID: &str = "message-id";
 pub const CORRELATION_ID: &str = "correlation-id";
 /// The topic that receives the reply, or the result of [`reply_address`].
 pub const REPLY_TO: &str = "reply-to";
+/// Sent to a waiting call in place of a reply: why its request has become a dead letter.
+pub const REJECTED: &str = "duramen-rejected";
 /// In the copy of a dead letter: its queue and `TOPIC/PARTITION/OFFSET`, separated by a space.
 pub const DEAD_SOURCE: &str = "dead-source";
 /// In the copy of a dead letter: why it is dead.

@@ -86,7 +86,7 @@ impl BrokerError {
                 ErrorCode::Overloaded
             }
             Self::Transaction(_) => ErrorCode::InvalidRequest,
-            Self::NoReply(_) => ErrorCode::NoReply,
+            Self::NoReply(_) | Self::NoReplyExpected(_) => ErrorCode::NoReply,
             Self::Denied { .. } => ErrorCode::Denied,
             Self::Unauthenticated { .. } => ErrorCode::Unauthenticated,
             Self::SecurityDisabled => ErrorCode::SecurityDisabled,

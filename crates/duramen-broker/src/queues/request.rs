@@ -11,19 +11,22 @@ use duramen_types::{FeatureLevel, PartitionId};
 use tokio::sync::oneshot;
 
 use super::Queues;
-use super::shared::NodeQueues;
+use super::shared::{NodeQueues, Requester};
 use crate::access::authorize::Operation;
 use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::log::produce::{build, effective_timeout};
 use crate::log::publish::destination;
 
+/// How long a request waits for its topic to get a queue, which this node may not know of yet.
+const QUEUE_WAIT: Duration = Duration::from_secs(2);
+
 impl Queues {
     /// Appends a record and returns the reply with which a worker settles it. The record expires
     /// with the timeout; zero means 30 s. The charge for its memory ends when it is stored.
     ///
     /// # Errors
-    /// [`BrokerError`]; after `NoReply`, a worker may have processed the request.
+    /// [`BrokerError`]; after `NoReply` or `NoReplyExpected`, a worker may have processed the request.
     #[boxed]
     pub async fn request(
         &self,
@@ -50,7 +53,9 @@ impl Queues {
             .check_for(local, &topic)?;
 
         let (sender, reply) = oneshot::channel();
-        lock(&self.shared.requests).insert(id, (topic.id, sender));
+        let queues = || local.metadata().state().queues().of_topic(topic.id).count();
+        let caller = Requester { topic: topic.id, queues: queues(), reply: sender };
+        lock(&self.shared.requests).insert(id, caller);
         let _registration = Registration { queues: &self.shared, id };
         let replied = async {
             match self.log.offer_at_leader(local, Some(session), partition, batch).await {
@@ -59,11 +64,20 @@ impl Queues {
                 Err(error) => return Err(error),
             }
             drop(charge);
-            reply.await.map_err(|_| BrokerError::NoReply(timeout))
+            let reply = reply.await.map_err(|_| BrokerError::NoReply(timeout))?;
+            let Some(reason) = reply.header(headers::REJECTED) else { return Ok(reply) };
+            Err(BrokerError::NoReplyExpected(String::from_utf8_lossy(reason).into_owned()))
+        };
+        let unserved = async {
+            tokio::time::sleep(QUEUE_WAIT).await;
+            queues() == 0
         };
         tokio::select! {
             biased;
             replied = replied => replied,
+            true = unserved => {
+                Err(BrokerError::NoReplyExpected("no queue reads the request's topic".to_owned()))
+            }
             () = tokio::time::sleep(timeout) => Err(BrokerError::NoReply(timeout)),
             () = self.gate.lifecycle.stopping() => Err(BrokerError::NoReply(timeout)),
         }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use duramen_env::TaskHandle;
 use duramen_env::panics::lock;
 use duramen_node::{MemoryBudget, OpenReplica};
-use duramen_queue::{CacheMemory, Call, Reply, WorkerReply};
+use duramen_queue::{CacheMemory, Call, Reply, WorkerReply, headers};
 use duramen_record::PlainRecord;
 use duramen_types::{LedgerId, Term, TopicId, TopicPartition};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
@@ -26,8 +26,17 @@ pub(crate) struct NodeQueues {
     pub(super) call_bytes_max: usize,
     /// The partitions with ledgers that are known to have their rules and forwarding.
     pub(super) prepared: Mutex<BTreeSet<TopicPartition>>,
-    /// The requests that wait for the reply of a worker, each with its topic.
-    pub(super) requests: Mutex<BTreeMap<u64, (TopicId, oneshot::Sender<PlainRecord>)>>,
+    /// The requests that wait for the reply of a worker.
+    pub(super) requests: Mutex<BTreeMap<u64, Requester>>,
+}
+
+/// A call that waits for the reply to its request.
+#[derive(Debug)]
+pub(super) struct Requester {
+    pub(super) topic: TopicId,
+    /// The queues of the topic that have not rejected the request. Any of them may yet reply.
+    pub(super) queues: usize,
+    pub(super) reply: oneshot::Sender<PlainRecord>,
 }
 
 impl NodeQueues {
@@ -45,10 +54,17 @@ impl NodeQueues {
     /// topic: otherwise, a reader could copy the address into its own queue and answer there.
     pub(crate) fn respond(&self, source: Option<TopicId>, response: WorkerReply) {
         let mut requests = lock(&self.requests);
-        let topic = requests.get(&response.request).map(|(topic, _)| *topic);
-        let is_valid = source.is_none() || source == topic;
-        let waiting = if is_valid { requests.remove(&response.request) } else { None };
-        if waiting.is_none_or(|(_, waiting)| waiting.send(response.record).is_err()) {
+        let caller = requests.get_mut(&response.request);
+        let Some(caller) = caller.filter(|caller| source.is_none_or(|it| it == caller.topic))
+        else {
+            return metrics::late_reply();
+        };
+        if caller.queues > 1 && response.record.header(headers::REJECTED).is_some() {
+            caller.queues -= 1;
+            return;
+        }
+        let caller = requests.remove(&response.request);
+        if caller.is_none_or(|caller| caller.reply.send(response.record).is_err()) {
             metrics::late_reply();
         }
     }
@@ -107,7 +123,7 @@ mod tests {
         let queues = NodeQueues::new(MemoryBudget::default());
         let (sender, mut reply) = oneshot::channel();
         let [own, other] = [[1; 16], [2; 16]].map(TopicId::from_bytes);
-        lock(&queues.requests).insert(7, (own, sender));
+        lock(&queues.requests).insert(7, Requester { topic: own, queues: 1, reply: sender });
         let node = duramen_types::NodeId::new(1);
         let response = WorkerReply { node, request: 7, record: PlainRecord::default() };
         queues.respond(Some(other), response.clone());

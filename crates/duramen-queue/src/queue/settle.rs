@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use duramen_env::planted::{Planted, is_planted};
 use duramen_record::PlainRecord;
-use duramen_types::{Offset, TopicPartition};
+use duramen_types::{FeatureLevel, Offset, TopicPartition};
 
 use super::keys::Rank;
 use super::messages::Messages;
@@ -120,11 +120,16 @@ impl Messages {
                 self.end(round, offset, End::Done);
             }
             (Outcome::Retry { delay, error }, State::Leased { .. }) => {
+                if self.is_last_attempt(&message) {
+                    self.tell_caller(round, offset, "the request has failed in each attempt");
+                }
                 self.fail(round, offset, answered, delay);
                 self.note_error(round, offset, error);
                 self.break_series(round, offset);
             }
             (Outcome::Reject { error }, State::Leased { .. }) => {
+                let reason = format!("a worker has rejected the request: {error}");
+                self.tell_caller(round, offset, &reason);
                 let failures = message.failures.saturating_add(1);
                 self.dead_letter(
                     round,
@@ -159,6 +164,28 @@ impl Messages {
             _ => return Ok(Settled::LeaseLost),
         }
         Ok(Settled::Accepted)
+    }
+
+    fn is_last_attempt(&self, message: &Message) -> bool {
+        message.failures.saturating_add(1).min(UNLIMITED_FAILURES - 1) >= self.policy.failures_max
+    }
+
+    /// Ends the wait of the call that has sent a message, if there is one. If the record cannot be read
+    /// at once, the call times out.
+    fn tell_caller(&self, round: &mut Round<'_>, offset: Offset, reason: &str) {
+        // An older node would take this for a reply.
+        let is_understood = round.partition.level() >= FeatureLevel::FOURTEEN;
+        if !is_understood || !round.has_budget(Phase::Deliver) || !self.can_read(round, offset) {
+            return;
+        }
+        let Ok(Found::Record(stored)) = self.record(round, offset) else { return };
+        let address = headers::text(&stored.record, headers::REPLY_TO);
+        if let Some((node, request)) = address.and_then(headers::parse_reply_address) {
+            let end = reason.floor_char_boundary(limits::ERROR_TEXT_BYTES_MAX);
+            let mut record = PlainRecord::default();
+            record.set_header(headers::REJECTED, reason[..end].to_owned());
+            round.draft.responses.push(WorkerReply { node, request, record });
+        }
     }
 
     pub(super) fn expire_leases(&mut self, round: &mut Round<'_>) {
