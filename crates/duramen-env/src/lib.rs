@@ -4,11 +4,12 @@
 //! A node receives an [`Env`] for time, randomness, files, sockets and spawning. A whole cluster can
 //! therefore run in one thread, reproducible from one seed. Timers are `tokio::time`, which the
 //! simulation pauses and advances. This is the only crate with `unsafe` code: memory maps,
-//! read-ahead, the allocator, and the buffer that sends payloads without copying them.
+//! read-ahead, the allocator, the hook for forks, and the buffer that sends payloads without copying them.
 
 mod allocator;
 mod clock;
 mod disk;
+mod forks;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
 mod net;
@@ -30,6 +31,7 @@ pub use disk::{
     DiskFile, DiskImage, Entry, Fault, FaultyDisk, FilePool, OpenMode, PooledFile, RealDisk,
     SimDisk, open_files_max, raise_open_files, read_ahead,
 };
+pub use forks::{count_forks, forks};
 #[cfg(feature = "sim")]
 pub use net::SimNet;
 pub use net::{Connection, Listener, Net, NoNet, RealNet};
