@@ -28,11 +28,11 @@ def load():
 
 
 @contextmanager
-def running(cluster, *arguments, python=None, **options):
-    """Runs Python with the assembled package, or another interpreter with its own."""
+def running(cluster, *arguments, python=None, program=sys.executable, **options):
+    """Runs a program with the assembled package, or another interpreter with its own."""
     env = {"DURAMEN_SERVERS": cluster.grpc} | ({} if python else {"PYTHONPATH": str(SITE)})
     pipes = dict.fromkeys(["stdin", "stdout", "stderr"], subprocess.PIPE)
-    with subprocess.Popen([python or sys.executable, *arguments], env=env, text=True, **(pipes | options)) as process:
+    with subprocess.Popen([python or program, *arguments], env=env, text=True, **(pipes | options)) as process:
         try:
             yield process
         finally:

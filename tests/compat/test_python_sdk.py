@@ -75,7 +75,7 @@ def test_close_raises_an_ignored_failure(client, name):
 
 
 def test_replay_ends_at_offsets_and_times(client, topic):
-    for since, until, expected in [(2, 5, [2, 3, 4]), (8, 99, [8, 9]), (50, None, []), (DAY + timedelta(seconds=1), DAY + timedelta(seconds=3), [1, 2])]:
+    for since, until, expected in [(2, 5, [2, 3, 4]), (8, 99, [8, 9]), (10, None, []), (DAY + timedelta(seconds=1), DAY + timedelta(seconds=3), [1, 2])]:
         assert numbers(client.replay(topic, since=since, until=until)) == expected
     assert numbers(client.consumer(topic, starts={0: 7}), 3) == [7, 8, 9]
     assert numbers(client.consumer(topic, start="latest").records(timeout=0.05)) == []
@@ -193,8 +193,8 @@ def test_slow_handler_fails_only_its_own_attempt(client, topic):
 
 
 def test_stopped_worker_releases_its_messages(client, topic):
-    with pytest.raises(TypeError, match="Outcome or None"), client.worker(topic, concurrency=2) as worker:
-        worker.run(lambda message: 1)
+    with pytest.raises(KeyboardInterrupt), client.worker(topic) as worker:
+        worker.run(lambda message: signal.default_int_handler(signal.SIGINT, None))
     with client.worker(topic) as worker:
         assert worker.run(lambda message: worker.stop()).done == 1
     attempts = []
@@ -349,7 +349,7 @@ def test_ctrl_c_interrupts_a_wait(cluster, empty, wait):
     script = f"""if True:
         import duramen, signal, sys, threading
         def report():
-            while sys._current_frames()[threading.main_thread().ident].f_code is not duramen._wait.wait.__code__: pass
+            while sys._current_frames()[threading.main_thread().ident].f_code is not duramen._wait._sleep.__code__: pass
             print("waiting", flush=True)
         signal.signal(signal.SIGINT, signal.default_int_handler)
         client, topic = duramen.connect(), {empty!r}

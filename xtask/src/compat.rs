@@ -17,7 +17,8 @@ variable DURAMEN names the program to test; without it, an optimized one is buil
 
   python      kcat and three clients for Python, faults, imports, security and the console;
               needs kcat, curl, openssl, and grpcurl or Go; the console needs Chromium and npm
-  python-sdk  installs the Python SDK, and kills processes while its examples run
+  python-sdk  installs the Python SDK, kills processes while its examples run, and runs it
+              under uWSGI, Gunicorn, gevent and eventlet
   java        Kafka's own client; needs Maven
   spring      Spring AMQP; needs Maven
   rabbitmq    the tests of amqp091-go and kombu, and Celery 5.6; needs Go, unshare and ip
@@ -66,7 +67,7 @@ pub(crate) fn run(root: &Path, arguments: &[String]) -> bool {
     for (name, (mut install, mut test)) in suites {
         say(&format!("==> {name}"));
         test.args(arguments.iter().skip(1)).env("DURAMEN", &program);
-        if matches!(name, "python" | "sick") {
+        if matches!(name, "python" | "python-sdk" | "sick") {
             let mut extension = cargo_command(root);
             extension.args(["build", "--locked", "--quiet", "--package", "duramen-python"]);
             install.push(extension);
@@ -127,24 +128,24 @@ fn suite(root: &Path, name: &str) -> Option<(Vec<Command>, Command)> {
         (install, test)
     };
     let extension = target_dir(root).join(format!("debug/libduramen_python{DLL_SUFFIX}"));
+    let with_sdk = |arguments: &str| {
+        let (install, mut test) = python(arguments);
+        test.env("DURAMEN_EXTENSION", &extension);
+        (install, test)
+    };
     Some(match name {
         "python" => {
-            let (install, mut test) = python(
+            let (install, mut test) = with_sdk(
                 "-m pytest -q -rsfE --ignore=tools --ignore=deploy --ignore=frameworks --ignore=changelog",
             );
-            test.args(["--ignore=python-sdk", "--ignore=stubs"])
-                .env("DURAMEN_EXTENSION", extension);
+            test.args(["--ignore=python-sdk", "--ignore=stubs"]);
             (install, test)
         }
-        "sick" => {
-            let (install, mut test) = python("-m sick.run");
-            test.env("DURAMEN_EXTENSION", extension);
-            (install, test)
-        }
+        "sick" => with_sdk("-m sick.run"),
         "upgrade" => upgrade(LAST_RELEASE, "versions_are_mixed"),
         // This release has no Service Bus, which the other tests need.
         "upgrade-2" => upgrade(RELEASE_2, "mixed_until_the_upgrade or queues_of_each_protocol"),
-        "python-sdk" => python("-m pytest -q -s --confcutdir=. python-sdk"),
+        "python-sdk" => with_sdk("-m pytest -q -s --confcutdir=. python-sdk"),
         "changelog" => python("-m pytest -q -s changelog"),
         "frameworks" => python("-m pytest -q --confcutdir=. frameworks"),
         "generated" => python("-m pytest -q --confcutdir=. stubs"),

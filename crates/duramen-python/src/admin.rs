@@ -2,21 +2,42 @@
 
 use std::collections::BTreeMap;
 
-use duramen_client::{ClientError, ErrorCode, JobOptions, NewTopic, QueueChange};
-use duramen_client::{ResetScope, ResetTo, Start};
+use duramen_client::{ClientError, ErrorCode, JobAction, JobOptions, MessageId, MessageState};
+use duramen_client::{NewTopic, PeekOptions, QueueChange, QueueStart, ResetScope, ResetTo, Start};
 use pyo3::prelude::*;
 
-use crate::arguments::{Any, Keywords, Options, read};
+use crate::arguments::{Any, Argument, Keywords, Options, Setting, read, wrong_type};
 use crate::call::{Call, NONE};
 use crate::client::Client;
-use crate::descriptions::{Group, Queue, Topic};
+use crate::descriptions::{Cluster, Explanation, Group, PeekedMessage, Queue, Topic};
 use crate::error::invalid;
+use crate::record::Record;
 
 #[pyclass(frozen, module = "duramen._native")]
 pub(crate) struct Admin(pub(crate) Client);
 
+impl Admin {
+    fn peek(&self, queue: String, options: PeekOptions) -> PyResult<Call> {
+        self.0.call(|client| async move {
+            let page = client.queue(&queue).peek(options).await?;
+            Ok(Vec::from_iter(page.messages.into_iter().map(PeekedMessage::from)))
+        })
+    }
+
+    fn start_job(&self, queue: String, job: JobOptions) -> PyResult<Call> {
+        self.0.call(|client| async move { Ok(client.queue(&queue).start_job(job).await?.total) })
+    }
+}
+
 #[pymethods]
 impl Admin {
+    /// Returns the nodes and the feature level.
+    fn describe_cluster(&self) -> PyResult<Call> {
+        self.0.call(
+            |client| async move { client.admin().describe_cluster().await.map(Cluster::from) },
+        )
+    }
+
     /// Creates a topic. With `exist_ok`, an existing topic stays as it is.
     #[pyo3(signature = (name, **options))]
     fn create_topic(&self, name: String, options: Option<&Keywords<'_>>) -> PyResult<Call> {
@@ -24,7 +45,7 @@ impl Admin {
             let mut topic = NewTopic::new(name)
                 .partitions(count(options, "partitions")?)
                 .replication_factor(count(options, "replication_factor")?);
-            for (key, value) in options.or("config", Vec::<(String, String)>::new())? {
+            for (key, value) in settings(options)? {
                 topic = topic.config(key, value);
             }
             Ok((topic, options.or("exist_ok", false)?))
@@ -70,6 +91,40 @@ impl Admin {
         })
     }
 
+    /// Changes the number of replicas of each partition.
+    fn set_replication_factor(&self, name: String, replication_factor: &Any<'_>) -> PyResult<Call> {
+        let factor = read("replication_factor", replication_factor)?;
+        self.0.call(|client| async move {
+            client.admin().set_replication_factor(&name, factor).await.map(Topic::from)
+        })
+    }
+
+    /// Asks the leaders for the offset of a position in each partition.
+    fn list_offsets(&self, name: String, at: &Any<'_>) -> PyResult<Call> {
+        let at: Start = read("at", at)?;
+        self.0.call(|client| async move {
+            let admin = client.admin();
+            let partitions = admin.describe_topic(&name).await?.partitions;
+            let asked = partitions.iter().map(|partition| (partition.id, at)).collect();
+            let found = admin.list_offsets(&name, &asked).await?.into_iter();
+            Ok(BTreeMap::from_iter(found.map(|(id, found)| (id.get(), found.offset.get()))))
+        })
+    }
+
+    /// Deletes the records of a partition before an offset, and returns its first offset.
+    fn delete_records(
+        &self,
+        name: String,
+        partition: &Any<'_>,
+        before: &Any<'_>,
+    ) -> PyResult<Call> {
+        let partition = read("partition", partition)?;
+        let before = read("before", before)?;
+        self.0.call(|client| async move {
+            Ok(client.admin().delete_records(&name, partition, before).await?.get())
+        })
+    }
+
     /// Deletes a topic with its records.
     fn delete_topic(&self, name: String) -> PyResult<Call> {
         self.0.call(|client| async move { client.admin().delete_topic(&name).await.map(|()| NONE) })
@@ -104,8 +159,18 @@ impl Admin {
             let (groups, scope) = (client.groups(), ResetScope::Only(vec![(topic, None)]));
             let plan = groups.plan_reset(&name, &scope, &to).await?;
             groups.apply(&plan, false).await?;
+            if plan.fence.is_none() {
+                tracing::warn!("group {name:?} did not exist; the reset has created it");
+            }
             let moved = plan.steps.into_iter().map(|step| step.to);
             Ok(BTreeMap::from_iter(moved.map(|to| (to.partition.partition.get(), to.offset.get()))))
+        })
+    }
+
+    /// Removes a member, such as a static one that will not return.
+    fn remove_member(&self, name: String, member: String) -> PyResult<Call> {
+        self.0.call(|client| async move {
+            client.groups().remove_member(&name, &member).await.map(|()| NONE)
         })
     }
 
@@ -124,7 +189,7 @@ impl Admin {
         options: Option<&Keywords<'_>>,
     ) -> PyResult<Call> {
         let (set, exist_ok) = Options::parse(options, |options| {
-            Ok((options.or("config", BTreeMap::new())?, options.or("exist_ok", false)?))
+            Ok((settings(options)?, options.or("exist_ok", false)?))
         })?;
         let change = QueueChange { set, ..QueueChange::default() };
         let change =
@@ -156,11 +221,78 @@ impl Admin {
         self.0.call(|client| async move { client.queue(&name).alter(change).await.map(|_| NONE) })
     }
 
-    /// Starts to deliver the dead letters again, and returns their number.
-    fn redrive_queue(&self, name: String) -> PyResult<Call> {
+    /// Returns the keys of the sessions with messages.
+    fn list_sessions(&self, name: String) -> PyResult<Call> {
         self.0.call(|client| async move {
-            Ok(client.queue(&name).start_job(JobOptions::default()).await?.total)
+            Ok(Vec::from_iter(client.queue(&name).sessions().await?.into_iter().map(Vec::from)))
         })
+    }
+
+    /// Returns messages without leasing them. To continue, pass the last record as `after`.
+    #[pyo3(signature = (name, **options))]
+    fn peek_queue(&self, name: String, options: Option<&Keywords<'_>>) -> PyResult<Call> {
+        self.peek(name, Options::parse(options, |options| peeking(options.get("state")?, options))?)
+    }
+
+    /// Like `peek_queue`, for the dead letters.
+    #[pyo3(signature = (name, **options))]
+    fn dead_letters(&self, name: String, options: Option<&Keywords<'_>>) -> PyResult<Call> {
+        self.peek(
+            name,
+            Options::parse(options, |options| peeking(Some(MessageState::Dead), options))?,
+        )
+    }
+
+    /// Says why a message is not delivered, or else the next one of each partition.
+    #[pyo3(signature = (name, message = None))]
+    fn explain_queue(&self, name: String, message: Option<&Any<'_>>) -> PyResult<Call> {
+        let message = message.map(|message| read("message", message)).transpose()?;
+        self.0.call(|client| async move {
+            let explanations = client.queue(&name).explain(message).await?;
+            Ok(Vec::from_iter(explanations.into_iter().map(Explanation::from)))
+        })
+    }
+
+    /// Removes a message from a queue. Returns `False` if it was not open.
+    fn cancel_message(&self, name: String, message: &Any<'_>) -> PyResult<Call> {
+        let message = read("message", message)?;
+        self.0.call(|client| async move { client.queue(&name).cancel(message).await })
+    }
+
+    /// Forgets all open messages and dead letters, starts again at `to`, and returns how many
+    /// messages it has removed.
+    fn reset_queue(&self, name: String, to: &Any<'_>) -> PyResult<Call> {
+        let start = match read("to", to)? {
+            Start::First => QueueStart::Earliest,
+            Start::Last(_) => QueueStart::Latest,
+            Start::Timestamp(time) => QueueStart::Time(time),
+            Start::Offset(_) => return Err(invalid("to", "be 'earliest', 'latest' or a datetime")),
+        };
+        self.0.call(
+            |client| async move { Ok(client.queue(&name).reset(start, false).await?.removed) },
+        )
+    }
+
+    /// Starts to deliver dead letters again, and returns their number.
+    #[pyo3(signature = (name, **options))]
+    fn redrive_queue(&self, name: String, options: Option<&Keywords<'_>>) -> PyResult<Call> {
+        let job = Options::parse(options, |options| {
+            let to_topic = options.get("to_topic")?;
+            let force = options.or("force", false)?;
+            Ok(JobOptions { to_topic, force, ..job(JobAction::Redrive, options)? })
+        })?;
+        self.start_job(name, job)
+    }
+
+    /// Starts to remove dead letters, and returns their number.
+    #[pyo3(signature = (name, **options))]
+    fn drop_dead_letters(&self, name: String, options: Option<&Keywords<'_>>) -> PyResult<Call> {
+        self.start_job(name, Options::parse(options, |options| job(JobAction::Drop, options))?)
+    }
+
+    /// Stops a running redrive or drop.
+    fn stop_job(&self, name: String) -> PyResult<Call> {
+        self.0.call(|client| async move { client.queue(&name).stop_job().await.map(|()| NONE) })
     }
 
     /// Deletes a queue with the state of its messages.
@@ -177,14 +309,59 @@ fn count(options: &mut Options<'_>, name: &str) -> PyResult<u32> {
     }
 }
 
+fn settings(options: &mut Options<'_>) -> PyResult<BTreeMap<String, String>> {
+    let pairs = options.or("config", Vec::<(String, Setting)>::new())?;
+    Ok(pairs.into_iter().map(|(key, Setting(value))| (key, value)).collect())
+}
+
 /// Returns the settings to set and to unset.
 fn changes(config: &Any<'_>) -> PyResult<(BTreeMap<String, String>, Vec<String>)> {
     let (mut set, mut unset) = (BTreeMap::new(), Vec::new());
-    for (key, value) in read::<Vec<(String, Option<String>)>>("config", config)? {
+    for (key, value) in read::<Vec<(String, Option<Setting>)>>("config", config)? {
         match value {
-            Some(value) => drop(set.insert(key, value)),
+            Some(Setting(value)) => drop(set.insert(key, value)),
             None => unset.push(key),
         }
     }
     Ok((set, unset))
+}
+
+fn peeking(state: Option<MessageState>, options: &mut Options<'_>) -> PyResult<PeekOptions> {
+    let base = PeekOptions::default();
+    let after: Option<MessageId> = options.get("after")?;
+    Ok(PeekOptions {
+        state,
+        filter: options.or("filter", base.filter)?,
+        start: after.map(|last| MessageId { offset: last.offset.saturating_add(1), ..last }),
+        max_messages: options.or("max_messages", base.max_messages)?,
+    })
+}
+
+fn job(action: JobAction, options: &mut Options<'_>) -> PyResult<JobOptions> {
+    Ok(JobOptions {
+        action,
+        filter: options.or("filter", String::new())?,
+        message: options.get("message")?,
+        rate: options.get("rate")?,
+        max_messages: options.get("max_messages")?,
+        dry_run: options.or("dry_run", false)?,
+        ..JobOptions::default()
+    })
+}
+
+impl Argument for MessageId {
+    fn read(name: &str, value: &Any<'_>) -> PyResult<Self> {
+        let record = value.cast::<Record>().map_err(|_| wrong_type(name, "a Record", value))?;
+        let record = &record.get().0;
+        let topic = record.topic.to_string();
+        Ok(Self { topic, partition: record.partition.get(), offset: record.offset.get() })
+    }
+}
+
+impl Argument for MessageState {
+    fn read(name: &str, value: &Any<'_>) -> PyResult<Self> {
+        let word = String::read(name, value)?.to_uppercase();
+        let state = Self::from_str_name(&format!("MESSAGE_STATE_{word}"));
+        state.ok_or_else(|| invalid(name, "be 'ready', 'leased', 'waiting', 'dead' or 'parked'"))
+    }
 }

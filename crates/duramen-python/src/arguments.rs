@@ -4,13 +4,17 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use duramen_client::{Bytes, Compression, Offset, PartitionId, RecordHeader, Start, Timestamp};
+use duramen_client::{Bytes, Compression, GroupSubscription, Offset, OutOfRange, PartitionId};
+use duramen_client::{RecordHeader, Start, Timestamp};
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
-use pyo3::types::{PyBool, PyByteArray, PyBytes, PyDateTime, PyDelta, PyDict, PyInt};
+use pyo3::types::{PyBool, PyByteArray, PyBytes, PyDateTime, PyDelta, PyDict, PyFloat, PyInt};
 use pyo3::types::{PyMapping, PyMemoryView, PyString, PyTzInfo};
 
 use crate::error::invalid;
+
+/// `re.UNICODE`.
+const DEFAULT_PATTERN_FLAGS: u32 = 32;
 
 pub(crate) type Any<'py> = Bound<'py, PyAny>;
 pub(crate) type Keywords<'py> = Bound<'py, PyDict>;
@@ -66,7 +70,7 @@ macro_rules! plain {
         }
     )*};
 }
-plain!(bool: "a bool", String: "a valid str", PathBuf: "a path");
+plain!(bool: "a bool", String: "a valid str", PathBuf: "a path", i64: "an int of 64 bits");
 
 macro_rules! integer {
     ($($type:ty: $max:expr),*) => {$(
@@ -134,6 +138,55 @@ impl Argument for RecordHeader {
 impl Argument for PartitionId {
     fn read(name: &str, value: &Any<'_>) -> PyResult<Self> {
         read(name, value).map(Self::new)
+    }
+}
+
+impl Argument for Offset {
+    fn read(name: &str, value: &Any<'_>) -> PyResult<Self> {
+        read(name, value).map(Self::new)
+    }
+}
+
+/// The value of a setting, which may be given as a number or a bool.
+pub(crate) struct Setting(pub(crate) String);
+
+impl Argument for Setting {
+    fn read(name: &str, value: &Any<'_>) -> PyResult<Self> {
+        if let Ok(flag) = value.cast::<PyBool>() {
+            return Ok(Self(flag.is_true().to_string()));
+        }
+        if value.is_instance_of::<PyInt>() || value.is_instance_of::<PyFloat>() {
+            return Ok(Self(value.str()?.to_string()));
+        }
+        let text = value.extract().map(Self);
+        text.map_err(|_| {
+            wrong_type(&format!("a value of {name}"), "a str, a number or a bool", value)
+        })
+    }
+}
+
+impl Argument for OutOfRange {
+    fn read(name: &str, value: &Any<'_>) -> PyResult<Self> {
+        match String::read(name, value)?.as_str() {
+            "error" => Ok(Self::Error),
+            "earliest" => Ok(Self::First),
+            "latest" => Ok(Self::Last),
+            _ => Err(invalid(name, "be 'error', 'earliest' or 'latest'")),
+        }
+    }
+}
+
+/// Names, or a compiled regular expression.
+impl Argument for GroupSubscription {
+    fn read(name: &str, value: &Any<'_>) -> PyResult<Self> {
+        if value.is_instance(&value.py().import("re")?.getattr("Pattern")?)? {
+            let flags: u32 = value.getattr("flags")?.extract()?;
+            if flags != DEFAULT_PATTERN_FLAGS {
+                return Err(invalid(name, "be a pattern of a str without flags"));
+            }
+            return read::<String>(name, &value.getattr("pattern")?).map(Self::pattern);
+        }
+        read::<Vec<String>>(name, value).map(Self::topics)
     }
 }
 

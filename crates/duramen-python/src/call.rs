@@ -5,8 +5,10 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker};
+use std::time::Duration;
 
 use duramen_client::ClientError;
+use duramen_env::forks;
 use duramen_env::panics::lock;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -15,7 +17,7 @@ use pyo3::prelude::*;
 use tokio::sync::oneshot;
 
 use crate::error;
-use crate::runtime::{Local, runtime, spawn};
+use crate::runtime::{Local, process, spawn};
 
 /// A future with the client's errors.
 pub(crate) trait Work<T>: Future<Output = Result<T, ClientError>> + Send + 'static {}
@@ -31,6 +33,26 @@ pub(crate) const NONE: Option<bool> = None;
 /// The error of a call whose task has panicked.
 pub(crate) const ABORTED: ClientError =
     ClientError::UnknownOutcome { what: "an aborted task", source: None };
+
+/// Whether work that has timed out may still take effect.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Effect {
+    Possible,
+    Impossible,
+}
+
+/// Cancels the work after `limit`.
+pub(crate) async fn within<T>(
+    limit: Option<Duration>,
+    what: &'static str,
+    effect: Effect,
+    work: impl Future<Output = Result<T, ClientError>>,
+) -> Result<T, ClientError> {
+    let Some(after) = limit else { return work.await };
+    let maybe_done = effect == Effect::Possible;
+    let late = ClientError::Timeout { what, after, maybe_done, last: None };
+    tokio::time::timeout(after, work).await.unwrap_or(Err(late))
+}
 
 type Pending = BoxFuture<'static, PyResult<Py<PyAny>>>;
 
@@ -70,7 +92,7 @@ impl Call {
         let work = lock(slot).take();
         let mut work = work.ok_or_else(|| error::convert(ClientError::Closed { what: "call" }))?;
         let waker = Waker::from(Arc::new(Wakeup { channel: Arc::clone(&wakeups.0), token }));
-        let _entered = runtime()?.enter();
+        let _entered = process()?.runtime.enter();
         if let Poll::Ready(result) = work.poll_unpin(&mut Context::from_waker(&waker)) {
             return Ok(Some((result?,)));
         }
@@ -93,6 +115,7 @@ struct Channel {
     reader: UnixStream,
     writer: UnixStream,
     tokens: Mutex<Vec<u64>>,
+    forks: u64,
 }
 
 #[pymethods]
@@ -101,7 +124,12 @@ impl Wakeups {
     fn new() -> PyResult<Self> {
         let (reader, writer) = UnixStream::pair()?;
         reader.set_nonblocking(true)?;
-        Ok(Self(Arc::new(Channel { reader, writer, tokens: Mutex::default() })))
+        Ok(Self(Arc::new(Channel { reader, writer, tokens: Mutex::default(), forks: forks() })))
+    }
+
+    /// Whether the socket belongs to the process before a fork.
+    fn is_inherited(&self) -> bool {
+        self.0.forks != forks()
     }
 
     fn fileno(&self) -> RawFd {

@@ -5,6 +5,7 @@
 //! So the interpreter itself releases the GIL, handles signals and ends its threads.
 
 mod admin;
+mod appender;
 mod arguments;
 mod call;
 mod client;
@@ -12,11 +13,19 @@ mod connect;
 mod consumer;
 mod descriptions;
 mod error;
+mod idle;
+mod log;
+mod outcome;
 mod pipeline;
 mod producer;
 mod record;
 mod replay;
 mod runtime;
+mod security;
+mod session;
+mod source;
+mod target;
+mod timing;
 mod worker;
 
 #[pyo3::pymodule(gil_used = true)]
@@ -24,15 +33,25 @@ mod _native {
     #[pymodule_export]
     use crate::{
         admin::Admin,
+        appender::Appender,
         call::{Call, Wakeups},
         client::Client,
         connect::connect,
         consumer::Consumer,
-        descriptions::{Group, GroupPartition, Partition, Queue, Stored, Topic, WorkCounts},
+        log::take_log,
+        outcome::{Outcome, Output},
         pipeline::Pipeline,
         producer::{Delivery, Producer},
-        record::{Message, Output, Record},
-        runtime::after_fork,
-        worker::{Attempt, Outcome, Worker},
+        record::{Message, Record},
+        security::Security,
+        session::Session,
+        worker::{Attempt, Worker},
     };
+
+    #[pymodule_init]
+    fn init(_module: &pyo3::Bound<'_, pyo3::types::PyModule>) -> pyo3::PyResult<()> {
+        crate::log::install();
+        // Servers such as uWSGI fork without running the hooks of Python.
+        Ok(duramen_env::count_forks()?)
+    }
 }

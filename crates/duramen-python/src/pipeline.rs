@@ -1,7 +1,6 @@
 //! The pipeline. A task owns it, because a batch borrows its pipeline until the commit.
 
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use duramen_client::{self as sdk, BatchOutcome, ClientError};
 use duramen_env::Tasks;
@@ -14,9 +13,13 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::arguments::{Any, read};
 use crate::call::{ABORTED, Call, NONE};
+use crate::consumer::Leaving;
 use crate::error::{convert, invalid};
-use crate::record::{Output, Record};
+use crate::idle::{Check, Idle};
+use crate::outcome::Output;
+use crate::record::Record;
 use crate::runtime::Local;
+use crate::timing::Timing;
 
 const CLOSED: ClientError = ClientError::Closed { what: "pipeline" };
 
@@ -31,40 +34,101 @@ struct Shared {
     batches: tokio::sync::Mutex<mpsc::Receiver<Batch>>,
     /// The batch that Python is processing.
     current: Mutex<Option<(Py<PyList>, Commit)>>,
+    /// Asks the task whether the pipeline is idle.
+    questions: mpsc::Sender<oneshot::Sender<Check>>,
+    idle: Idle,
     closed: watch::Sender<bool>,
     ended: SharedFuture<BoxFuture<'static, Result<(), ClientError>>>,
 }
 
+/// The task's ends of the channels.
+struct Server {
+    max_records: usize,
+    timing: Timing,
+    batches: mpsc::Sender<Batch>,
+    questions: mpsc::Receiver<oneshot::Sender<Check>>,
+}
+
 impl Pipeline {
-    pub(crate) fn new(mut pipeline: sdk::Pipeline, max_records: usize) -> Self {
+    pub(crate) fn new(
+        mut pipeline: sdk::Pipeline,
+        max_records: usize,
+        leaving: Leaving,
+        timing: Timing,
+    ) -> Self {
         let (sender, batches) = mpsc::channel(1);
+        let (questions, asked) = mpsc::channel(1);
         let (closed, mut closing) = watch::channel(false);
+        let server = Server { max_records, timing, batches: sender, questions: asked };
         let task = Tasks::real().request("python-pipeline", async move {
             tokio::select! {
                 biased;
                 _ = closing.changed() => {}
-                () = serve(&mut pipeline, max_records, sender) => {}
+                () = server.run(&mut pipeline) => {}
             }
-            pipeline.close().await
+            match leaving {
+                Leaving::ForGood => pipeline.close().await,
+                Leaving::ForRestart => pipeline.close_for_restart().await,
+            }
         });
-        let ended = async { task.finished().await.ok().flatten().ok_or(ABORTED)? }.boxed().shared();
-        let shared = Shared { batches: batches.into(), current: Mutex::default(), closed, ended };
-        Self(Local::new(Arc::new(shared)))
+        Self(Local::new(Arc::new(Shared {
+            batches: batches.into(),
+            current: Mutex::default(),
+            questions,
+            idle: Idle::default(),
+            closed,
+            ended: async { task.finished().await.ok().flatten().ok_or(ABORTED)? }.boxed().shared(),
+        })))
     }
 }
 
-async fn serve(pipeline: &mut sdk::Pipeline, max_records: usize, batches: mpsc::Sender<Batch>) {
-    while let Some(batch) = pipeline.next_batch(max_records).await {
+impl Server {
+    async fn run(mut self, pipeline: &mut sdk::Pipeline) {
+        loop {
+            let question = tokio::select! {
+                biased;
+                batch = pipeline.next_batch(self.max_records) => {
+                    let Some(batch) = batch else { return };
+                    self.process(batch).await;
+                    continue;
+                }
+                question = self.questions.recv() => question,
+            };
+            let Some(answer) = question else { return };
+            drop(answer.send(pipeline.is_idle().boxed()));
+        }
+    }
+
+    async fn process(&self, batch: Result<sdk::PipelineBatch<'_>, ClientError>) {
         let (commit, request) = oneshot::channel();
         let records = batch.as_ref().map(|it| it.records().iter().cloned().map(Record).collect());
         let offer = records.map(|records| (records, commit)).map_err(Clone::clone);
-        if batches.send(offer).await.is_err() {
-            return;
-        }
+        drop(self.batches.send(offer).await);
         if let (Ok(batch), Ok((outputs, result))) = (batch, request.await) {
-            let outputs: Vec<_> = outputs.into_iter().map(|it| (it.topic, it.record)).collect();
-            drop(result.send(batch.commit(outputs).await));
+            drop(result.send(self.commit(batch, outputs).await));
         }
+    }
+
+    async fn commit(
+        &self,
+        batch: sdk::PipelineBatch<'_>,
+        outputs: Vec<Output>,
+    ) -> Result<BatchOutcome, ClientError> {
+        let mut checked = Vec::with_capacity(outputs.len());
+        for Output { topic, record } in outputs {
+            self.timing.check(&topic, &record).await?;
+            checked.push((topic, record));
+        }
+        batch.commit(checked).await
+    }
+}
+
+impl Shared {
+    async fn is_idle(&self) -> Check {
+        let (question, answer) = oneshot::channel();
+        drop(self.questions.send(question).await);
+        // Without an answer, the pipeline has ended.
+        answer.await.unwrap_or_else(|_| std::future::ready(Ok(true)).boxed())
     }
 }
 
@@ -79,16 +143,21 @@ impl Pipeline {
 
     /// Waits for a batch. Returns `None` if the loop has ended.
     fn next(&self, timeout: &Any<'_>) -> PyResult<Call> {
-        let timeout = read::<Option<_>>("timeout", timeout)?.unwrap_or(Duration::MAX);
+        let timeout = read("timeout", timeout)?;
         let shared = Arc::clone(self.0.get()?);
         if lock(&shared.current).is_some() {
             return Err(invalid("each batch", "be committed, even if it has no outputs"));
         }
         Ok(Call::inline(async move {
             let next = async { shared.batches.lock().await.recv().await };
-            let batch = tokio::time::timeout(timeout, next).await.ok().flatten();
+            let batch = tokio::select! {
+                biased;
+                batch = next => batch,
+                idle = shared.idle.wait(timeout, || shared.is_idle()) => idle.map(|()| None)?,
+            };
             let batch = batch.filter(|_| !*shared.closed.borrow()).transpose()?;
             let Some((records, commit)) = batch else { return Ok(None) };
+            shared.idle.reset();
             Python::attach(|py| {
                 let records = PyList::new(py, records).map_err(|_| ABORTED)?.unbind();
                 *lock(&shared.current) = Some((records.clone_ref(py), commit));

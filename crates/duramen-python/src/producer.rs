@@ -1,18 +1,25 @@
 //! The producer, which also reports the failures of records whose deliveries were discarded.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use duramen_client::{self as sdk, ClientError, ProducerRecord};
+use duramen_client::{self as sdk, ClientError, PartitionId, ProducerRecord};
 use duramen_env::panics::lock;
 use futures::{FutureExt, TryFutureExt};
 use pyo3::prelude::*;
 
 use crate::arguments::{Any, Keywords, Options, read};
-use crate::call::{Call, NONE};
+use crate::call::{Call, Effect, NONE, within};
 use crate::descriptions::Stored;
 use crate::error::convert;
-use crate::record::outgoing;
+use crate::log;
+use crate::record::{add_queue_headers, outgoing};
 use crate::runtime::Local;
+use crate::target::Target;
+use crate::timing::Timing;
+
+const STORE: &str = "store the record";
 
 /// A record that a producer has accepted. `Producer.wait` returns its result.
 #[pyclass(frozen, module = "duramen")]
@@ -22,7 +29,10 @@ pub(crate) struct Delivery(Local<sdk::Delivery>);
 pub(crate) struct Producer(Local<Arc<Shared>>);
 
 struct Shared {
-    producer: sdk::Producer,
+    producer: Target,
+    /// Empty in a producer for many topics.
+    topic: String,
+    timing: Timing,
     batches: Mutex<Batches>,
 }
 
@@ -30,6 +40,9 @@ struct Shared {
 struct Batches {
     /// One delivery of each batch whose result was not examined yet.
     pending: Vec<sdk::Delivery>,
+    /// The partitions whose newest batch is not pending, because `send_now` has begun it and reports
+    /// its result.
+    untracked: BTreeMap<String, BTreeSet<PartitionId>>,
     /// The first failure that was not reported yet.
     failure: Option<ClientError>,
 }
@@ -43,19 +56,24 @@ impl Batches {
         });
         &mut self.failure
     }
+
+    fn add(&mut self, delivery: sdk::Delivery) {
+        if self.pending.len() == self.pending.capacity() {
+            self.examine();
+            // Keeps the cost for each batch constant.
+            self.pending.reserve(self.pending.len());
+        }
+        self.pending.push(delivery);
+    }
 }
 
 impl Shared {
-    fn track(&self, delivery: sdk::Delivery) -> Delivery {
-        if delivery.starts_batch() {
-            let mut batches = lock(&self.batches);
-            if batches.pending.len() == batches.pending.capacity() {
-                batches.examine();
-                // Keeps the cost for each batch constant.
-                let remaining = batches.pending.len();
-                batches.pending.reserve(remaining);
-            }
-            batches.pending.push(delivery.clone());
+    fn track(&self, topic: &str, delivery: sdk::Delivery) -> Delivery {
+        let mut batches = lock(&self.batches);
+        let untracked = batches.untracked.get_mut(topic);
+        let was_untracked = untracked.is_some_and(|it| it.remove(&delivery.partition()));
+        if was_untracked || delivery.starts_batch() {
+            batches.add(delivery.clone());
         }
         Delivery(Local::new(delivery))
     }
@@ -63,11 +81,34 @@ impl Shared {
     fn report(&self) -> Result<(), ClientError> {
         lock(&self.batches).examine().take().map_or(Ok(()), Err)
     }
+
+    async fn send(
+        &self,
+        topic: &str,
+        record: ProducerRecord,
+    ) -> Result<sdk::Delivery, ClientError> {
+        self.timing.check(topic, &record).await?;
+        self.producer.send(topic, record).await
+    }
+}
+
+/// The record of a `send_now`. If that call ends without a result, the next flush reports it.
+struct Awaited<'a> {
+    batches: &'a Mutex<Batches>,
+    unreported: Option<sdk::Delivery>,
+}
+
+impl Drop for Awaited<'_> {
+    fn drop(&mut self) {
+        if let Some(delivery) = self.unreported.take() {
+            lock(self.batches).add(delivery);
+        }
+    }
 }
 
 impl Producer {
-    pub(crate) fn new(producer: sdk::Producer) -> Self {
-        Self(Local::new(Arc::new(Shared { producer, batches: Mutex::default() })))
+    pub(crate) fn new(producer: Target, topic: String, timing: Timing) -> Self {
+        Self(Local::new(Arc::new(Shared { producer, topic, timing, batches: Mutex::default() })))
     }
 }
 
@@ -77,79 +118,137 @@ enum Sent {
     Waiting(Call),
 }
 
+/// The usual arguments of `send`: value, key, headers, partition and timestamp.
+type Fields<'py> = (Any<'py>, Any<'py>, Any<'py>, Any<'py>, Any<'py>);
+
 #[pymethods]
 impl Producer {
     /// Returns the delivery, or a call if the record has to wait. Keywords would be slower.
-    fn send(
-        &self,
-        value: &Any<'_>,
-        key: &Any<'_>,
-        headers: &Any<'_>,
-        partition: &Any<'_>,
-        timestamp: &Any<'_>,
-    ) -> PyResult<Sent> {
+    fn send(&self, fields: Fields<'_>, rare: &Keywords<'_>) -> PyResult<Sent> {
+        self.send_to(&self.0.get()?.topic, fields, rare)
+    }
+
+    fn send_to(&self, topic: &str, fields: Fields<'_>, rare: &Keywords<'_>) -> PyResult<Sent> {
         let shared = self.0.get()?;
-        let record = ProducerRecord {
-            value: read("value", value)?,
-            key: read("key", key)?,
-            headers: read::<Option<_>>("headers", headers)?.unwrap_or_default(),
-            partition: read("partition", partition)?,
-            timestamp: read("timestamp", timestamp)?,
+        let (value, key, headers, partition, timestamp) = fields;
+        let mut record = ProducerRecord {
+            value: read("value", &value)?,
+            key: read("key", &key)?,
+            headers: read::<Option<_>>("headers", &headers)?.unwrap_or_default(),
+            partition: read("partition", &partition)?,
+            timestamp: read("timestamp", &timestamp)?,
         };
-        match shared.producer.try_send(&record) {
-            Ok(delivery) => Ok(Sent::Accepted(shared.track(delivery))),
-            // The partition may be new.
-            Err(ClientError::BufferFull | ClientError::UnknownPartition { .. }) => {
-                let shared = Arc::clone(shared);
-                let send = async move { Ok(shared.track(shared.producer.send(record).await?)) };
-                Ok(Sent::Waiting(Call::inline(send)))
-            }
-            Err(error) => Err(convert(error)),
+        let mut timeout = None;
+        if !rare.is_empty() {
+            (record, timeout) = Options::parse(Some(rare), |options| {
+                Ok((add_queue_headers(record, options)?, options.get("timeout")?))
+            })?;
         }
+        if shared.timing.passes(&record) && !log::is_pending() {
+            match shared.producer.try_send(topic, &record) {
+                Ok(delivery) => return Ok(Sent::Accepted(shared.track(topic, delivery))),
+                // The topic or the partition may be new.
+                Err(ClientError::BufferFull | ClientError::UnknownPartition { .. }) => {}
+                Err(error) => return Err(convert(error)),
+            }
+        }
+        let shared = Arc::clone(shared);
+        let topic = topic.to_owned();
+        Ok(Sent::Waiting(Call::inline(async move {
+            let send = shared.send(&topic, record);
+            let delivery = within(timeout, "buffer the record", Effect::Impossible, send).await?;
+            Ok(shared.track(&topic, delivery))
+        })))
     }
 
     /// Sends a record without lingering, and waits until it is stored.
     #[pyo3(signature = (value, **options))]
     fn send_now(&self, value: &Any<'_>, options: Option<&Keywords<'_>>) -> PyResult<Call> {
-        let record = Options::parse(options, |options| outgoing(value, options))?;
+        self.send_now_to(self.0.get()?.topic.clone(), value, options)
+    }
+
+    /// Sends a record without lingering, and waits until it is stored.
+    #[pyo3(signature = (topic, value, **options))]
+    fn send_now_to(
+        &self,
+        topic: String,
+        value: &Any<'_>,
+        options: Option<&Keywords<'_>>,
+    ) -> PyResult<Call> {
+        let (record, timeout) = Options::parse(options, |options| {
+            Ok((outgoing(value, options)?, options.get("timeout")?))
+        })?;
         let shared = Arc::clone(self.0.get()?);
-        Ok(Call::inline(async move {
-            let delivery = shared.producer.send(record).await?;
-            shared.track(delivery.clone());
-            shared.producer.end_linger(delivery.partition());
-            delivery.await.map(Stored::from)
-        }))
+        let send = async move {
+            let delivery = shared.send(&topic, record).await?;
+            if delivery.starts_batch() {
+                let mut batches = lock(&shared.batches);
+                batches.untracked.entry(topic.clone()).or_default().insert(delivery.partition());
+            }
+            let mut awaited =
+                Awaited { batches: &shared.batches, unreported: Some(delivery.clone()) };
+            shared.producer.end_linger(&topic, delivery.partition());
+            let result = delivery.await;
+            awaited.unreported = None;
+            result.map(Stored::from)
+        };
+        Ok(Call::inline(within(timeout, STORE, Effect::Possible, send)))
     }
 
     /// Waits until a record is stored, and returns where.
-    fn wait(&self, delivery: &Delivery) -> PyResult<Call> {
-        Ok(Call::inline(delivery.0.get()?.clone().map_ok(Stored::from)))
+    #[pyo3(signature = (delivery, *, timeout = None))]
+    fn wait(&self, delivery: &Delivery, timeout: Option<&Any<'_>>) -> PyResult<Call> {
+        let stored = delivery.0.get()?.clone().map_ok(Stored::from);
+        Ok(Call::inline(within(limit(timeout)?, STORE, Effect::Possible, stored)))
     }
 
-    /// Waits for all records. Raises the first failure since the previous flush.
-    fn flush(&self) -> PyResult<Call> {
+    /// Waits for all records. Raises the first failure since the previous flush. After `timeout`,
+    /// the producer keeps trying.
+    #[pyo3(signature = (*, timeout = None))]
+    fn flush(&self, timeout: Option<&Any<'_>>) -> PyResult<Call> {
         let shared = Arc::clone(self.0.get()?);
-        Ok(Call::inline(async move {
+        let flush = async move {
             shared.producer.flush().await;
             shared.report().map(|()| NONE)
-        }))
+        };
+        Ok(Call::inline(within(limit(timeout)?, "store all records", Effect::Possible, flush)))
     }
 
-    fn close(&self) -> PyResult<Call> {
+    /// After `timeout`, the producer gives up its records.
+    #[pyo3(signature = (timeout = None))]
+    fn close(&self, timeout: Option<&Any<'_>>) -> PyResult<Call> {
+        let limit = limit(timeout)?;
         let shared = Arc::clone(self.0.get()?);
         // Delivers the records even if the call is cancelled and the producer is dropped.
-        crate::runtime::spawn(shared.producer.clone().close())?.detach();
+        crate::runtime::spawn(shared.producer.clone().close(None))?.detach();
         Ok(Call::inline(async move {
-            let closed = shared.producer.clone().close().await;
-            shared.report().and(closed).map(|()| NONE)
+            match shared.producer.clone().close(limit).await {
+                Err(unfinished @ ClientError::Unfinished { .. }) => {
+                    *lock(&shared.batches) = Batches::default();
+                    Err(unfinished)
+                }
+                // An earlier call has given up, and has reported that.
+                Err(ClientError::Closed { .. }) => shared.report().map(|()| NONE),
+                closed => shared.report().and(closed).map(|()| NONE),
+            }
         }))
     }
 
     /// Whether records of this process are in flight, or have failed without a report.
     fn needs_flush(&self) -> bool {
+        self.is_sending() || self.0.get().is_ok_and(|it| lock(&it.batches).failure.is_some())
+    }
+
+    /// Whether records of this process are in flight.
+    fn is_sending(&self) -> bool {
         self.0.get().is_ok_and(|shared| {
             let mut batches = lock(&shared.batches);
-            batches.examine().is_some() || !batches.pending.is_empty()
+            batches.examine();
+            !batches.pending.is_empty()
         })
     }
+}
+
+fn limit(timeout: Option<&Any<'_>>) -> PyResult<Option<Duration>> {
+    timeout.map(|timeout| read("timeout", timeout)).transpose()
 }

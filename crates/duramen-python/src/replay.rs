@@ -1,54 +1,191 @@
-//! Opens a consumer for a range of offsets or times.
+//! The ranges of replays and copies: times, offsets, or offsets for each partition.
 
-use duramen_client::{
-    Client, ClientError, Consumer, ConsumerOptions, PartitionId, Start, TimeRange,
-};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use duramen_client::{Client, ClientError, Consumer, ConsumerOptions, Env, Offset, PartitionId};
+use duramen_client::{PartitionOffsets, Start, TimeRange};
 use pyo3::prelude::*;
+use pyo3::types::PyMapping;
 
-use crate::arguments::Options;
+use crate::arguments::{Any, Argument, Options, read};
 use crate::error::invalid;
 
+const YEAR_SECONDS: u64 = 365 * 24 * 3600;
+
+type Offsets = BTreeMap<PartitionId, (Bound<Offset>, Bound<Offset>)>;
+
+/// One end of a range.
+enum Limit {
+    All(Start),
+    Each(BTreeMap<PartitionId, Offset>),
+}
+
+impl Argument for Limit {
+    fn read(name: &str, value: &Any<'_>) -> PyResult<Self> {
+        if value.cast::<PyMapping>().is_err() {
+            return read(name, value).map(Self::All);
+        }
+        let each: BTreeMap<PartitionId, Offset> = read(name, value)?;
+        if each.is_empty() {
+            return Err(invalid(name, "name at least one partition"));
+        }
+        Ok(Self::Each(each))
+    }
+}
+
+impl Limit {
+    fn offset(&self, partition: PartitionId) -> Option<Offset> {
+        match self {
+            Self::All(Start::Offset(offset)) => Some(*offset),
+            Self::All(_) => None,
+            Self::Each(offsets) => offsets.get(&partition).copied(),
+        }
+    }
+
+    const fn has_offsets(&self) -> bool {
+        matches!(self, Self::All(Start::Offset(_)) | Self::Each(_))
+    }
+
+    fn partitions(&self) -> Vec<PartitionId> {
+        let Self::Each(offsets) = self else { return Vec::new() };
+        offsets.keys().copied().collect()
+    }
+}
+
 pub(crate) struct Range {
-    since: Start,
-    until: Start,
+    since: Limit,
+    until: Limit,
     partitions: Option<Vec<PartitionId>>,
 }
 
 impl Range {
     pub(crate) fn parse(options: &mut Options<'_>) -> PyResult<Self> {
-        let since = options.or("since", Start::First)?;
-        let until = options.or("until", Start::Last(0))?;
-        let is_reversed = match (since, until) {
-            (Start::Offset(since), Start::Offset(until)) => since > until,
-            (Start::Timestamp(since), Start::Timestamp(until)) => since > until,
-            _ => until == Start::First,
+        let since = options.or("since", Limit::All(Start::First))?;
+        let until = options.or("until", Limit::All(Start::Last(0)))?;
+        let is_reversed = match (&since, &until) {
+            (Limit::All(Start::Offset(since)), Limit::All(Start::Offset(until))) => since > until,
+            (Limit::All(Start::Timestamp(since)), Limit::All(Start::Timestamp(until))) => {
+                since > until
+            }
+            (_, until) => matches!(until, Limit::All(Start::First)),
         };
         if is_reversed {
             return Err(invalid("until", "not be before since"));
         }
-        Ok(Self { since, until, partitions: options.get("partitions")? })
+        let named = BTreeSet::from_iter([since.partitions(), until.partitions()].concat());
+        let mut partitions: Option<Vec<PartitionId>> = options.get("partitions")?;
+        match &partitions {
+            Some(chosen) if chosen.is_empty() => {
+                return Err(invalid("partitions", "name at least one partition; omit it for all"));
+            }
+            Some(chosen) if !named.is_subset(&chosen.iter().copied().collect()) => {
+                return Err(invalid("partitions", "include those in since and until"));
+            }
+            None if !named.is_empty() => partitions = Some(named.into_iter().collect()),
+            _ => {}
+        }
+        Ok(Self { since, until, partitions })
+    }
+
+    fn times(&self) -> TimeRange {
+        let time = |limit: &Limit| match limit {
+            Limit::All(Start::Timestamp(time)) => Some(*time),
+            _ => None,
+        };
+        TimeRange { since: time(&self.since), until: time(&self.until) }
     }
 
     pub(crate) async fn open(self, client: &Client, topic: &str) -> Result<Consumer, ClientError> {
-        let time = |bound| if let Start::Timestamp(time) = bound { Some(time) } else { None };
-        let times = TimeRange { since: time(self.since), until: time(self.until) };
-        let mut options = ConsumerOptions::default().between(times).start(self.since);
-        options.partitions = self.partitions;
-        if let Start::Offset(until) = self.until {
-            // A consumer would wait for a shorter partition to reach the offset.
-            let admin = client.admin();
-            let partitions = match options.partitions.take() {
-                Some(chosen) => chosen,
-                None => {
-                    admin.describe_topic(topic).await?.partitions.iter().map(|it| it.id).collect()
-                }
-            };
-            let ends = partitions.iter().map(|id| (*id, Start::Last(0))).collect();
-            for (id, found) in admin.list_offsets(topic, &ends).await? {
-                options = options.until(id, until.min(found.high_watermark));
-            }
-            options.partitions = Some(partitions);
+        let mut options = ConsumerOptions::default().between(self.times());
+        if self.since.has_offsets() || self.until.has_offsets() {
+            let offsets = self.offsets(client, topic).await?;
+            options = options.offsets(&client.admin().resolve_offsets(topic, offsets).await?);
+        } else {
+            options.partitions = self.partitions;
+        }
+        // Only offsets are resolved in advance. Retention may yet move the first record.
+        if let Limit::All(start @ (Start::First | Start::Last(_) | Start::Timestamp(_))) =
+            self.since
+        {
+            options.start = start;
+            options.starts.clear();
         }
         client.consumer(topic, options).await
     }
+
+    pub(crate) async fn copy(
+        self,
+        client: &Client,
+        id: &str,
+        source: &str,
+        target: &str,
+    ) -> Result<u64, ClientError> {
+        if matches!(self.since, Limit::All(Start::Last(_))) {
+            return Err(ClientError::InvalidOption { option: "since", rule: "cannot be 'latest'" });
+        }
+        if !self.since.has_offsets() && !self.until.has_offsets() && self.partitions.is_none() {
+            return client.copy(id, source, target, self.times()).await;
+        }
+        if self.times() != TimeRange::default() {
+            let rule = "a copy takes either times, or offsets and partitions";
+            return Err(ClientError::InvalidOption { option: "since", rule });
+        }
+        client.copy_offsets(id, source, target, self.offsets(client, source).await?).await
+    }
+
+    /// Returns the range of each partition. An offset for all partitions may exceed the shorter ones.
+    async fn offsets(&self, client: &Client, topic: &str) -> Result<Offsets, ClientError> {
+        let asked = self.partitions.iter().flatten().map(|id| (*id, Start::Last(0))).collect();
+        let found = client.admin().list_offsets(topic, &asked).await?;
+        self.check_common_offsets(topic, &found)?;
+        let mut offsets = Offsets::new();
+        for (partition, found) in found {
+            let mut since = self.since.offset(partition);
+            if matches!(self.since, Limit::All(_)) {
+                since = since.map(|since| since.min(found.high_watermark));
+            }
+            let start = since.map_or(Bound::Unbounded, Bound::Included);
+            let end = self.until.offset(partition).map_or(Bound::Unbounded, Bound::Excluded);
+            offsets.insert(partition, (start, end));
+        }
+        Ok(offsets)
+    }
+
+    fn check_common_offsets(
+        &self,
+        topic: &str,
+        found: &BTreeMap<PartitionId, PartitionOffsets>,
+    ) -> Result<(), ClientError> {
+        let longest = found.iter().max_by_key(|(_, found)| found.high_watermark);
+        let Some((partition, longest)) = longest else { return Ok(()) };
+        for (option, limit) in [("since", &self.since), ("until", &self.until)] {
+            let Limit::All(Start::Offset(offset)) = *limit else { continue };
+            if offset <= longest.high_watermark {
+                continue;
+            }
+            if looks_like_a_time(offset.get()) {
+                let rule = "a number is an offset; pass a datetime for a time";
+                return Err(ClientError::InvalidOption { option, rule });
+            }
+            // Any larger `until` means the end.
+            if option == "since" {
+                return Err(ClientError::OffsetOutOfRange {
+                    topic: topic.into(),
+                    partition: *partition,
+                    offset,
+                    log_start_offset: Some(longest.log_start_offset),
+                    high_watermark: Some(longest.high_watermark),
+                });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether a number is a recent time, in seconds or milliseconds since 1970.
+fn looks_like_a_time(number: u64) -> bool {
+    let now = Env::real().clock.now().as_millis().unsigned_abs() / 1_000;
+    let recent = now.saturating_sub(10 * YEAR_SECONDS)..now + YEAR_SECONDS;
+    recent.contains(&number) || recent.contains(&(number / 1_000))
 }

@@ -1,42 +1,50 @@
 //! The threads that run the clients of a process, and the values that depend on them.
 
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use duramen_env::panics::lock;
-use duramen_env::{TaskHandle, Tasks};
+use duramen_env::{TaskHandle, Tasks, forks};
 use pyo3::prelude::*;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::error;
+use crate::log::Log;
 
-/// The number of forks that have led to this process. It is cheaper to read than the process id.
-static FORKS: AtomicU64 = AtomicU64::new(0);
-
-/// Invalidates all inherited objects, because a child process lacks their threads.
-#[pyfunction]
-pub(crate) fn after_fork() {
-    FORKS.fetch_add(1, Ordering::Relaxed);
+/// What the clients of one process share. It starts on first use and never stops.
+pub(crate) struct Process {
+    pub(crate) runtime: Runtime,
+    pub(crate) log: &'static Log,
+    forks: u64,
 }
 
-/// Returns this process's runtime, which starts on first use and never stops.
-pub(crate) fn runtime() -> PyResult<&'static Runtime> {
-    static CURRENT: Mutex<Option<(u64, &Runtime)>> = Mutex::new(None);
-    let (mut current, forks) = (lock(&CURRENT), FORKS.load(Ordering::Relaxed));
-    if let Some((_, runtime)) = current.filter(|(started, _)| *started == forks) {
-        return Ok(runtime);
+/// Only Python's threads may call this, so that the GIL keeps the lock free during a fork.
+pub(crate) fn process() -> PyResult<&'static Process> {
+    static CURRENT: Mutex<Option<&Process>> = Mutex::new(None);
+    let mut current = lock(&CURRENT);
+    let process = match current.filter(|process| process.forks == forks()) {
+        Some(process) => process,
+        None => *current.insert(Box::leak(Box::new(Process::start()?))),
+    };
+    process.log.attach();
+    Ok(process)
+}
+
+impl Process {
+    fn start() -> std::io::Result<Self> {
+        let log: &'static Log = Box::leak(Box::default());
+        let mut builder = Builder::new_multi_thread();
+        // The GIL limits a program to about the records that one thread can compress and one can send.
+        builder.worker_threads(2).thread_name("duramen").enable_all();
+        let runtime = builder.on_thread_start(|| log.attach()).build()?;
+        Ok(Self { runtime, log, forks: forks() })
     }
-    // The GIL limits a program to about the records that one thread can compress and one can send.
-    let mut builder = Builder::new_multi_thread();
-    let runtime = builder.worker_threads(2).thread_name("duramen").enable_all().build()?;
-    Ok(current.insert((forks, Box::leak(Box::new(runtime)))).1)
 }
 
 /// Starts a task. Dropping the handle cancels it.
 pub(crate) fn spawn<T: Send + 'static>(
     work: impl Future<Output = T> + Send + 'static,
 ) -> PyResult<TaskHandle<T>> {
-    let _entered = runtime()?.enter();
+    let _entered = process()?.runtime.enter();
     Ok(Tasks::real().request("python-call", work))
 }
 
@@ -49,7 +57,7 @@ pub(crate) struct Local<T> {
 
 impl<T> Local<T> {
     pub(crate) fn new(value: T) -> Self {
-        Self { value: Some(value), forks: FORKS.load(Ordering::Relaxed) }
+        Self { value: Some(value), forks: forks() }
     }
 
     pub(crate) fn get(&self) -> PyResult<&T> {
@@ -59,7 +67,7 @@ impl<T> Local<T> {
     }
 
     fn is_inherited(&self) -> bool {
-        self.forks != FORKS.load(Ordering::Relaxed)
+        self.forks != forks()
     }
 }
 

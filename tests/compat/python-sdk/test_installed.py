@@ -64,7 +64,8 @@ def orders(cluster, python):
             if number == RECORDS // 2:
                 kill_leader(cluster, python)
             process.stdin.write(f"{number % KEYS}:{number:01000}\n")
-        assert process.communicate(timeout=180) == ("", "") and process.returncode == 0
+        # A slow change of leader is logged.
+        assert "Traceback" not in process.communicate(timeout=180)[1] and process.returncode == 0
 
 
 @pytest.mark.timeout(600, func_only=True)

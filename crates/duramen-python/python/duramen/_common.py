@@ -1,14 +1,12 @@
 """The types and the methods that the blocking API and the one for asyncio share."""
 
 import logging
-import os
-import warnings
-import weakref
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
-from typing import Generic, Literal, ParamSpec, Protocol, TypeAlias, TypeVar
+from typing import Any, Generic, Literal, ParamSpec, Protocol, TypeAlias, TypedDict, TypeVar
 
 from . import _native
+from ._values import Metrics
 
 Data: TypeAlias = bytes | bytearray | memoryview | str
 Headers: TypeAlias = Mapping[str, Data | None] | Iterable[tuple[str, Data | None]]
@@ -25,7 +23,29 @@ T = TypeVar("T")
 N = TypeVar("N")
 C = TypeVar("C", bound=Closable)
 
-os.register_at_fork(after_in_child=_native.after_fork)
+log = logging.getLogger("duramen")
+
+
+class SendOptions(TypedDict, total=False):
+    """The arguments of `send` that few records have."""
+
+    delay: Seconds | None
+    deliver_at: datetime | None
+    ttl: Seconds | None
+    message_id: Data | None
+    timeout: Seconds | None
+
+
+def forward_log() -> None:
+    """Passes the lines of the Rust client to `logging`."""
+    for level, text in _native.take_log():
+        log.log(level, "%s", text)
+
+
+def make_outcome(kind: str, arguments: Mapping[str, Any]) -> _native.Outcome:
+    """Restores a pickled outcome."""
+    outcome: _native.Outcome = getattr(_native.Outcome, kind)(**arguments)
+    return outcome
 
 
 class Handle(Generic[N]):
@@ -57,17 +77,6 @@ class AsyncLoops(Generic[T]):
         return self._begin()
 
 
-class ProducerBase(Handle[_native.Producer]):
-    def __init__(self, native: _native.Producer) -> None:
-        super().__init__(native)
-        weakref.finalize(self, _warn_unless_flushed, native)
-
-
-def _warn_unless_flushed(producer: _native.Producer) -> None:
-    if producer.needs_flush():
-        warnings.warn("a Duramen producer was not flushed, so records may be lost; use `with` or close()", RuntimeWarning, stacklevel=1)
-
-
 class GroupConsumerBase(Handle[_native.Consumer]):
     def done(self) -> None:
         """Marks the current record or batch as processed. Call it before `break` or `commit`."""
@@ -80,9 +89,13 @@ class WorkerBase(Handle[_native.Worker]):
         self._native.stop()
 
 
-def retry(attempt: _native.Attempt, error: Exception) -> None:
-    """Logs a handler's exception, and reports the attempt as failed."""
-    message = attempt.message()
-    place = f"{message.topic}-{message.partition} at {message.offset}"
-    logging.getLogger("duramen").warning("attempt %d to handle %s failed", message.attempt, place, exc_info=error)
-    attempt.settle(_native.Outcome.retry(f"{type(error).__name__}: {error}"))
+class ClientBase(Handle[_native.Client]):
+    def metrics(self) -> Metrics:
+        """Returns the totals of the client and of all that it has opened."""
+        return self._native.metrics()
+
+
+class SessionBase(Handle[_native.Session]):
+    @property
+    def key(self) -> bytes:
+        return self._native.key()

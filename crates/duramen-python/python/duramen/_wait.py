@@ -1,35 +1,52 @@
 """Turns the calls of the extension module into blocking functions with the same signatures."""
 
-import os
 import select
 from collections.abc import Callable
 from functools import update_wrapper
 from typing import Concatenate, Self
 
-from ._common import C, Handle, N, P, T
+from ._common import C, Handle, N, P, T, forward_log
 from ._native import Call, Wakeups
 
 # Each wait has its own socket, because a signal handler may wait while its thread already does.
 _idle: list[Wakeups] = []
-os.register_at_fork(after_in_child=_idle.clear)
+# A signal that reaches another thread does not interrupt a wait, and neither does a line for the log.
+_TICK_SECONDS = 0.2
 
 
 def wait(call: Call[T]) -> T:
+    wakeups = _take_wakeups()
     try:
-        wakeups = _idle.pop()
-    except IndexError:
-        wakeups = Wakeups()
-    try:
-        poller = select.poll()
-        poller.register(wakeups, select.POLLIN)
-        while (result := call.poll(wakeups, 0)) is None:
-            # A signal that reaches another thread does not interrupt the wait.
-            poller.poll(200)
+        while True:
+            forward_log()
+            if (result := call.poll(wakeups, 0)) is not None:
+                return result[0]
+            _sleep(wakeups)
             wakeups.take()
-        return result[0]
     finally:
         call.cancel()
         _idle.append(wakeups)
+
+
+def _take_wakeups() -> Wakeups:
+    while True:
+        try:
+            wakeups = _idle.pop()
+        except IndexError:
+            return Wakeups()
+        if not wakeups.is_inherited():
+            return wakeups
+
+
+def _sleep(wakeups: Wakeups) -> None:
+    """gevent and eventlet replace the functions of `select`, so that other green threads run meanwhile."""
+    # eventlet removes `poll`, which is otherwise better: `select` fails if a process has over 1,024 files.
+    if not hasattr(select, "poll"):
+        select.select([wakeups], [], [], _TICK_SECONDS)
+        return
+    poller = select.poll()
+    poller.register(wakeups, select.POLLIN)
+    poller.poll(_TICK_SECONDS * 1000)
 
 
 class Resource(Handle[C]):

@@ -1,13 +1,12 @@
 """Turns the calls of the extension module into awaitables with the same signatures."""
 
 import asyncio
-import os
 from collections.abc import Callable, Coroutine, Generator
 from functools import update_wrapper
 from typing import Any, Concatenate, Generic, Self, TypeVar
 from weakref import WeakKeyDictionary
 
-from ._common import C, Handle, N, P, T
+from ._common import C, Handle, N, P, T, forward_log
 from ._native import Call, Wakeups
 
 
@@ -17,7 +16,19 @@ class _Waiters:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.wakeups = Wakeups()
         self.futures: dict[int, asyncio.Future[None]] = {}
+        self._is_ticking = False
         loop.add_reader(self.wakeups.fileno(), self._wake)
+
+    def keep_logging(self) -> None:
+        """Forwards the log for as long as calls wait."""
+        if self.futures and not self._is_ticking:
+            self._is_ticking = True
+            asyncio.get_running_loop().call_later(0.2, self._tick)
+
+    def _tick(self) -> None:
+        self._is_ticking = False
+        self.keep_logging()
+        forward_log()
 
     def _wake(self) -> None:
         for token in self.wakeups.take():
@@ -26,15 +37,18 @@ class _Waiters:
 
 
 _loops: WeakKeyDictionary[asyncio.AbstractEventLoop, _Waiters] = WeakKeyDictionary()
-os.register_at_fork(after_in_child=_loops.clear)
 
 
 async def wait(call: Call[T]) -> T:
     loop, token = asyncio.get_running_loop(), id(call)
-    waiters = _loops.get(loop) or _loops.setdefault(loop, _Waiters(loop))
+    waiters = _loops.get(loop)
+    if waiters is None or waiters.wakeups.is_inherited():
+        waiters = _loops[loop] = _Waiters(loop)
     try:
+        forward_log()
         while (result := call.poll(waiters.wakeups, token)) is None:
             waiters.futures[token] = loop.create_future()
+            waiters.keep_logging()
             await waiters.futures[token]
         return result[0]
     finally:
@@ -71,7 +85,7 @@ class Opening(Generic[R]):
         return self._opened
 
     async def __aexit__(self, *exception: object) -> None:
-        await self._opened.close()
+        await self._opened.__aexit__(*exception)
 
 
 def method(start: Callable[Concatenate[N, P], Call[T]]) -> Callable[Concatenate[Handle[N], P], Coroutine[Any, Any, T]]:

@@ -4,28 +4,54 @@ import asyncio
 import inspect
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable
 from datetime import datetime
+from typing import Unpack
 
 from . import _native
-from ._common import AsyncLoops, Data, GroupConsumerBase, Handle, Headers, ProducerBase, Seconds, T, WorkerBase, retry
-from ._native import Delivery, Message, Outcome, Record, WorkCounts
+from ._common import AsyncLoops, ClientBase, Data, GroupConsumerBase, Handle, Headers, Seconds, SendOptions, SessionBase, T, WorkerBase
+from ._handlers_async import HandlerTasks
+from ._native import Delivery, Message, Outcome, Record
+from ._unflushed import ProducerBase
+from ._values import GroupEvent, WorkCounts
 from ._wait_async import Resource, constructor, method, opener, wait
 
-__all__ = ["Admin", "Client", "Consumer", "GroupConsumer", "Pipeline", "Producer", "Worker", "connect"]
+__all__ = ["Admin", "Appender", "Client", "Consumer", "GroupConsumer", "MultiProducer", "Pipeline", "Producer", "Security", "Session", "Worker", "connect"]
 
 # A loop that never has to wait lets other tasks run after this many records.
 _TURN = 256
 
 
-class Producer(Resource[_native.Producer], ProducerBase):
-    """Writes to one topic. Tasks may share it. Closing it flushes, and raises if a record has failed."""
-
+class _Sender(Resource[_native.Producer], ProducerBase):
     _sent = 0
 
+    wait = method(_native.Producer.wait)
+    flush = method(_native.Producer.flush)
+
+    async def close(self, *, timeout: Seconds | None = None) -> None:
+        """Waits for all records. After `timeout`, gives them up and raises `UnknownOutcomeError`."""
+        await wait(self._native.close(timeout))
+
+    async def __aexit__(self, *exception: object) -> None:
+        if not isinstance(exception[1], KeyboardInterrupt | asyncio.CancelledError):
+            return await self.close()
+        with self._interrupted() as flush:
+            await wait(flush)
+
+
+class Producer(_Sender):
+    """Writes to one topic. Tasks may share it. Closing it flushes, and raises if a record has failed."""
+
     async def send(
-        self, value: Data | None, *, key: Data | None = None, headers: Headers | None = None, partition: int | None = None, timestamp: datetime | None = None
+        self,
+        value: Data | None,
+        *,
+        key: Data | None = None,
+        headers: Headers | None = None,
+        partition: int | None = None,
+        timestamp: datetime | None = None,
+        **options: Unpack[SendOptions],
     ) -> Delivery:
         """Adds a record to its batch. Waits only while the buffer is full. After a cancellation, the record may be stored."""
-        sent = self._native.send(value, key, headers, partition, timestamp)
+        sent = self._native.send((value, key, headers, partition, timestamp), options)
         if not isinstance(sent, Delivery):
             return await wait(sent)
         self._sent += 1
@@ -34,16 +60,47 @@ class Producer(Resource[_native.Producer], ProducerBase):
         return sent
 
     send_now = method(_native.Producer.send_now)
-    wait = method(_native.Producer.wait)
-    flush = method(_native.Producer.flush)
+
+
+class MultiProducer(_Sender):
+    """Writes to any topics. Tasks may share it. Closing it flushes, and raises if a record has failed."""
+
+    async def send(
+        self,
+        topic: str,
+        value: Data | None,
+        *,
+        key: Data | None = None,
+        headers: Headers | None = None,
+        partition: int | None = None,
+        timestamp: datetime | None = None,
+        **options: Unpack[SendOptions],
+    ) -> Delivery:
+        """Adds a record to its batch. Waits while the buffer is full, or a new topic is looked up. After a cancellation, the record may be stored."""
+        sent = self._native.send_to(topic, (value, key, headers, partition, timestamp), options)
+        if not isinstance(sent, Delivery):
+            return await wait(sent)
+        self._sent += 1
+        if self._sent % _TURN == 0:
+            await asyncio.sleep(0)
+        return sent
+
+    send_now = method(_native.Producer.send_now_to)
+
+
+class Appender(Resource[_native.Appender]):
+    """Appends to the partitions of one topic, if they end where the caller expects. Keep it for further calls."""
+
+    end = method(_native.Appender.end)
+    append = method(_native.Appender.append)
 
 
 class _Loop(AsyncIterator[T]):
     """Unlike a generator, it can continue after a cancelled step."""
 
-    def __init__(self, consumer: _native.Consumer, take: Callable[[int], T | None], size: int, timeout: Seconds | None) -> None:
-        self._number = consumer.begin(size, timeout)
-        self._ready, self._take, self._size, self._taken = consumer.ready, take, size, 0
+    def __init__(self, consumer: "Consumer", take: Callable[[int], T | None], size: int, timeout: Seconds | None) -> None:
+        self._number = consumer._native.begin(size, timeout)
+        self._consumer, self._take, self._size, self._taken = consumer, take, size, 0
 
     async def __anext__(self) -> T:
         self._taken += self._size
@@ -51,7 +108,11 @@ class _Loop(AsyncIterator[T]):
             self._taken = 0
             await asyncio.sleep(0)
         while (item := self._take(self._number)) is None:
-            if not await wait(self._ready(self._number)):
+            native, listener = self._consumer._native, self._consumer._listener
+            if listener and (event := native.take_event()):
+                if inspect.isawaitable(result := listener(event)):
+                    await result
+            elif not await wait(native.ready(self._number)):
                 raise StopAsyncIteration
         return item
 
@@ -59,22 +120,35 @@ class _Loop(AsyncIterator[T]):
 class Consumer(Resource[_native.Consumer]):
     """Returns the records of each partition in order, to one loop at a time. Closing it ends the loop."""
 
+    _listener: Callable[[GroupEvent], object] | None = None
+
+    seek = method(_native.Consumer.seek)
+    pause = method(_native.Consumer.pause)
+    resume = method(_native.Consumer.resume)
+    position = method(_native.Consumer.position)
+    assignment = method(_native.Consumer.assignment)
+
     def __aiter__(self) -> AsyncIterator[Record]:
         return aiter(self.records())
 
     def records(self, *, timeout: Seconds | None = None) -> AsyncIterable[Record]:
-        """Iterates until no record has arrived for `timeout`."""
-        return AsyncLoops(lambda: _Loop(self._native, self._native.next, 1, timeout))
+        """Iterates until no record has arrived for `timeout`, and the cluster confirms that there is none."""
+        return AsyncLoops(lambda: _Loop(self, self._native.next, 1, timeout))
 
     def batches(self, max_records: int = 500, *, timeout: Seconds | None = None) -> AsyncIterable[list[Record]]:
         """Like `records`, with lists of the records that are available at once."""
-        return AsyncLoops(lambda: _Loop(self._native, self._native.next_batch, max_records, timeout))
+        return AsyncLoops(lambda: _Loop(self, self._native.next_batch, max_records, timeout))
 
 
 class GroupConsumer(Consumer, GroupConsumerBase):
     """A member of a group. A record counts as processed when its loop asks for the next one."""
 
     commit = method(_native.Consumer.commit)
+
+    def listen(self, listener: Callable[[GroupEvent], object]) -> None:
+        """Makes the loop call `listener` with each event since the join, between two records. It may be an async function."""
+        self._listener = listener
+        self._native.listen()
 
 
 class Pipeline(Resource[_native.Pipeline]):
@@ -84,7 +158,7 @@ class Pipeline(Resource[_native.Pipeline]):
         return self.batches()
 
     async def batches(self, *, timeout: Seconds | None = None) -> AsyncIterator[list[Record]]:
-        """Iterates until no record has arrived for `timeout`."""
+        """Iterates until no record has arrived for `timeout`, and the cluster confirms that there is none."""
         self._native.begin()
         while batch := await wait(self._native.next(timeout)):
             yield batch
@@ -99,69 +173,93 @@ class Worker(Resource[_native.Worker], WorkerBase):
         """Handles messages until the worker stops, in `concurrency` tasks. An exception retries its message."""
         if not callable(handler):
             raise TypeError("handler must be an async function")
-        tasks = [asyncio.create_task(self._handle(handler)) for _ in range(self._native.begin())]
-        try:
-            await asyncio.gather(*tasks)
-        finally:
-            self.stop()
-            for task in tasks:
-                if not task.cancelling():
-                    task.cancel()
-            await asyncio.wait(tasks)
+        await HandlerTasks(self._native, handler).run()
         return await wait(self._native.finished())
 
-    async def _handle(self, handler: Callable[[Message], Awaitable[Outcome | None]]) -> None:
-        while attempt := await wait(self._native.next()):
-            try:
-                pending = handler(attempt.message())
-                is_async = inspect.isawaitable(pending)
-                outcome = await pending if is_async else None
-            except Exception as error:
-                retry(attempt, error)
-            else:
-                if not is_async:
-                    raise TypeError("handler must be an async function")
-                attempt.settle(outcome)
-            finally:
-                attempt.release()
+
+class Session(Resource[_native.Session], SessionBase):
+    """The locked session of one key. Its lock is renewed until it is closed. Unsettled messages then return without a failure."""
+
+    receive = method(_native.Session.receive)
+    settle = method(_native.Session.settle)
+    state = method(_native.Session.state)
+    set_state = method(_native.Session.set_state)
 
 
 class Admin(Handle[_native.Admin]):
     """Manages topics, groups and queues."""
 
+    describe_cluster = method(_native.Admin.describe_cluster)
     create_topic = method(_native.Admin.create_topic)
     list_topics = method(_native.Admin.list_topics)
     describe_topic = method(_native.Admin.describe_topic)
     alter_topic = method(_native.Admin.alter_topic)
     add_partitions = method(_native.Admin.add_partitions)
+    set_replication_factor = method(_native.Admin.set_replication_factor)
+    list_offsets = method(_native.Admin.list_offsets)
+    delete_records = method(_native.Admin.delete_records)
     delete_topic = method(_native.Admin.delete_topic)
     list_groups = method(_native.Admin.list_groups)
     describe_group = method(_native.Admin.describe_group)
     reset_group = method(_native.Admin.reset_group)
+    remove_member = method(_native.Admin.remove_member)
     delete_group = method(_native.Admin.delete_group)
     create_queue = method(_native.Admin.create_queue)
     list_queues = method(_native.Admin.list_queues)
     describe_queue = method(_native.Admin.describe_queue)
     alter_queue = method(_native.Admin.alter_queue)
+    list_sessions = method(_native.Admin.list_sessions)
+    peek_queue = method(_native.Admin.peek_queue)
+    dead_letters = method(_native.Admin.dead_letters)
+    explain_queue = method(_native.Admin.explain_queue)
+    cancel_message = method(_native.Admin.cancel_message)
+    reset_queue = method(_native.Admin.reset_queue)
     redrive_queue = method(_native.Admin.redrive_queue)
+    drop_dead_letters = method(_native.Admin.drop_dead_letters)
+    stop_job = method(_native.Admin.stop_job)
     delete_queue = method(_native.Admin.delete_queue)
 
 
-class Client(Resource[_native.Client]):
+class Security(Handle[_native.Security]):
+    """Manages users, API keys, ACLs and quotas."""
+
+    who_am_i = method(_native.Security.who_am_i)
+    create_user = method(_native.Security.create_user)
+    set_password = method(_native.Security.set_password)
+    delete_user = method(_native.Security.delete_user)
+    list_users = method(_native.Security.list_users)
+    create_key = method(_native.Security.create_key)
+    delete_key = method(_native.Security.delete_key)
+    add_acls = method(_native.Security.add_acls)
+    remove_acls = method(_native.Security.remove_acls)
+    list_acls = method(_native.Security.list_acls)
+    set_quota = method(_native.Security.set_quota)
+    list_quotas = method(_native.Security.list_quotas)
+
+
+class Client(Resource[_native.Client], ClientBase):
     """A client of one cluster. One per process is enough. Closing it does not close the objects that it has opened."""
 
     producer = opener(_native.Client.producer, Producer)
+    multi_producer = opener(_native.Client.multi_producer, MultiProducer)
+    appender = opener(_native.Client.appender, Appender)
     consumer = opener(_native.Client.consumer, Consumer)
     replay = opener(_native.Client.replay, Consumer)
     group_consumer = opener(_native.Client.group_consumer, GroupConsumer)
     pipeline = opener(_native.Client.pipeline, Pipeline)
     worker = opener(_native.Client.worker, Worker)
+    session = opener(_native.Client.session, Session)
     request = method(_native.Client.request)
+    request_reply = method(_native.Client.request_reply)
     copy = method(_native.Client.copy)
 
     @property
     def admin(self) -> Admin:
         return Admin(self._native.admin())
+
+    @property
+    def security(self) -> Security:
+        return Security(self._native.security())
 
 
 connect = constructor(_native.connect, Client)

@@ -57,3 +57,9 @@ class DeniedError(DuramenError):
 
 class TlsError(DuramenError):
     """A certificate is invalid, or only one side uses TLS."""
+
+
+class ConflictError(DuramenError):
+    """A conditional append was not stored, because its partition has grown. It now ends at `end`."""
+
+    end: int
