@@ -88,6 +88,10 @@ impl<'a> Stored<'a> {
             }
         }
         self.check(from, "the start is after the last record", |start, (_, end)| start <= end)?;
+        // An empty range needs no record.
+        if self.bounds.keys().all(|it| from.of(*it) == to.of(*it)) {
+            return Ok(());
+        }
         self.check(to, "the end is before the first record", |end, (first, _)| end >= first)
     }
 

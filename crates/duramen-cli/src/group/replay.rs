@@ -81,7 +81,14 @@ impl ReplayArgs {
         let asked = self.partition.iter().map(|it| (PartitionId::new(*it), Start::First)).collect();
         let found = client.admin().list_offsets(topic, &asked).await?;
         let stored = Stored::new(topic, &found);
-        stored.check_range(&from, &to)?;
+        if let Err(impossible) = stored.check_range(&from, &to) {
+            // A resumed replay keeps its first range.
+            let saved = client.groups().describe(&format!("{group}.replay.{id}")).await;
+            if !saved.is_ok_and(|it| it.partitions.iter().any(|it| it.committed.is_some())) {
+                return Err(impossible);
+            }
+            return Ok(client.replay(group, id, topic, self.options(None, None, context)).await?);
+        }
         if from.named.is_empty() && to.named.is_empty() {
             if let Err(deleted) = stored.check_retained(&from, &to) {
                 output::note(&format!("warning: {deleted}"));

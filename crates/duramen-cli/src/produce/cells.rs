@@ -40,41 +40,13 @@ impl Kind {
     }
 }
 
-/// How much a header looks like a row of data.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Header {
-    Names,
-    /// Its numbers may be names, such as years.
-    Doubtful,
-    Data,
-}
-
-impl Header {
-    /// Compares a header with the first row, if there is one.
-    pub(super) fn judge(header: &StringRecord, row: Option<&StringRecord>) -> Self {
-        let repeats = |column: usize| {
-            let kind = Kind::of(&header[column]);
-            let below = row.and_then(|it| it.get(column)).map_or(Kind::Empty, Kind::of);
-            kind.is_data() && (below == kind || below == Kind::Empty)
-        };
-        if !(0..header.len()).any(repeats) {
-            Self::Names
-        } else if repeats(0) && !is_sequence(header) {
-            Self::Data
-        } else {
-            Self::Doubtful
-        }
-    }
-}
-
-/// Whether the cells count up, as the default names of pandas do.
-fn is_sequence(header: &StringRecord) -> bool {
-    let numbers: Option<Vec<u32>> = header.iter().map(|it| it.trim().parse().ok()).collect();
-    match numbers.as_deref() {
-        None => false,
-        Some([only]) => *only == 0,
-        Some(all) => all.windows(2).all(|pair| pair[0].checked_add(1) == Some(pair[1])),
-    }
+/// Whether a header resembles the first row, if there is one. It may still be a header, such as years.
+pub(super) fn looks_like_data(header: &StringRecord, row: Option<&StringRecord>) -> bool {
+    header.iter().enumerate().any(|(column, name)| {
+        let kind = Kind::of(name);
+        let below = row.and_then(|it| it.get(column)).map_or(Kind::Empty, Kind::of);
+        kind.is_data() && (below == kind || below == Kind::Empty)
+    })
 }
 
 pub(super) fn looks_like_names(cells: &StringRecord) -> bool {
@@ -100,18 +72,18 @@ mod tests {
     #[test]
     fn header_is_data_if_it_resembles_the_first_row() {
         for (header, row, expected) in [
-            ("id,name", "1,Pen", Header::Names),
-            ("country,2020-01-22", "Italy,5", Header::Names),
-            ("@timestamp,v1.2", "2020-01-22,5", Header::Names),
-            ("country,2019,2020", "Italy,5,7", Header::Doubtful),
-            ("0,1,2", "5,7,9", Header::Doubtful),
-            ("Pen,19.99", "Ink,5.00", Header::Doubtful),
-            ("1001,Pen,19.99", "1002,Ink,5.00", Header::Data),
-            ("4/1/2026,Pen", "4/2/2026,Ink", Header::Data),
-            ("ada@example.com", "bob@example.com", Header::Data),
+            ("id,name", "1,Pen", false),
+            ("country,2020-01-22", "Italy,5", false),
+            ("@timestamp,v1.2", "2020-01-22,5", false),
+            ("country,2019,2020", "Italy,5,7", true),
+            ("0,1,2", "5,7,9", true),
+            ("Pen,19.99", "Ink,5.00", true),
+            ("1001,Pen,19.99", "1002,Ink,5.00", true),
+            ("4/1/2026,Pen", "4/2/2026,Ink", true),
+            ("ada@example.com", "bob@example.com", true),
         ] {
             let [header, row] = [header, row].map(|it| cells(it.as_bytes(), b','));
-            assert_eq!(Header::judge(&header, Some(&row)), expected, "{header:?}");
+            assert_eq!(looks_like_data(&header, Some(&row)), expected, "{header:?}");
         }
     }
 }

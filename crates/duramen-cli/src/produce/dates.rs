@@ -95,8 +95,8 @@ impl Times {
             let at = spreadsheet_time(days, time_ms).ok_or(DateError::NotSpreadsheet)?;
             return Ok(Reading { at, spelling: Some("a spreadsheet's date") });
         }
-        // Zero often stands for a missing time.
-        self.has_small_number |= (1..SPREADSHEET_DAYS.start).contains(&days);
+        // Times since the start of a recording begin with a small number, and then pass this range.
+        self.has_small_number |= (0..SPREADSHEET_DAYS.start).contains(&days);
         if SPREADSHEET_DAYS.contains(&days)
             && !self.has_small_number
             && let Some(at) = spreadsheet_time(days, time_ms)
@@ -251,7 +251,8 @@ mod tests {
         let excel = Some(DateFormat::Excel);
         for (format, texts, expected) in [
             (None, &["46085"][..], "is 2026-03-04T00:00:00.000Z in a spreadsheet"),
-            (None, &["0", "46085.5"], "is 2026-03-04T12:00:00.000Z in a spreadsheet"),
+            (None, &["0", "30000"], "1970-01-01T00:00:30.000Z"),
+            (None, &["46085.5"], "is 2026-03-04T12:00:00.000Z in a spreadsheet"),
             (None, &["1000", "46085"], "1970-01-01T00:00:46.085Z"),
             (excel, &["46085,75"], "2026-03-04T18:00:00.000Z"),
             (excel, &["46085.333333333336"], "2026-03-04T08:00:00.000Z"),

@@ -5,6 +5,9 @@ use super::cells::{Kind, cells, count, looks_like_names};
 /// In order of preference. Decimal commas are usual beside semicolons, and bars within values.
 const SEPARATORS: [u8; 4] = *b"\t;,|";
 
+/// How far below a comment its header may be. Each comment looks for it.
+const COMMENTS_MAX: usize = 200;
+
 /// Returns the lines that are not blank, each with the position of its start.
 pub(super) fn lines(start: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
     let mut next = 0;
@@ -38,30 +41,42 @@ pub(super) fn is_enough(start: &[u8], given: Option<u8>) -> bool {
 /// Returns how many of these lines are comments and titles above the header. `given` is the
 /// separator, if the user has named one.
 pub(super) fn length(lines: &[&[u8]], given: Option<u8>) -> usize {
-    let comments = lines.windows(2).take_while(|pair| is_comment(pair[0], pair[1])).count();
+    let comments = (0..lines.len()).take_while(|at| is_comment(&lines[*at..], given)).count();
     let length = comments + titles(&lines[comments..], given);
     let is_table = |separator| lines.get(length).is_some_and(|it| count(it, separator) > 0);
     if given.is_none_or(is_table) { length } else { 0 }
 }
 
-/// A header can also start with `#`, so the next line must contradict that.
-fn is_comment(line: &[u8], next: &[u8]) -> bool {
-    let is_remark = |line: &[u8]| matches!(line, [b'#'] | [b'#', b' ' | b'#', ..]);
-    if is_remark(line) && is_remark(next) {
-        return true;
-    }
-    if !line.starts_with(b"#") || !is_header(next) {
+/// Whether the first line is a comment. A header can also start with `#`, so a line of names up to
+/// the first one without `#` must contradict that.
+fn is_comment(lines: &[&[u8]], given: Option<u8>) -> bool {
+    let [line, rest @ ..] = lines else { return false };
+    if !line.starts_with(b"#") {
         return false;
     }
-    let separator = separator(next, None).unwrap_or(b',');
+    let marked = rest.iter().take(COMMENTS_MAX).take_while(|it| it.starts_with(b"#")).count();
+    rest.iter().take(marked + 1).any(|next| contradicts(line, next, given) && is_header(next))
+}
+
+/// Whether `next` is no row below the header `line`.
+fn contradicts(line: &[u8], next: &[u8], given: Option<u8>) -> bool {
+    if !has_closed_quotes(next) {
+        return false;
+    }
+    let own = given.filter(|it| count(line, *it) > 0).or_else(|| separator(line, Some(next)));
+    let Some(own) = own else {
+        let separators = given.map_or(b"\t;,".to_vec(), |given| vec![given]);
+        return separators.into_iter().any(|it| count(without_padding(next), it) > 0);
+    };
+    let width = count(without_padding(line), own);
+    if count(without_padding(next), own) > width {
+        return true;
+    }
+    // Otherwise only a sentence can be told from a header.
     let text = String::from_utf8_lossy(line);
     let has_date = text.split([' ', ',', ';']).any(|word| Kind::of(word) == Kind::Time);
-    // A row may end with spare separators, or continue in the next line.
-    let widths = count(without_padding(next), separator)..=count(next, separator);
-    let has_other_width = !widths.contains(&count(line, separator)) && has_closed_quotes(next);
-    // Below a header, a line with one value is a row that lacks the others.
-    let has_columns = count(next, separator) > 0;
-    (has_other_width && has_columns) || (is_remark(line) && has_date)
+    let is_sentence = line.starts_with(b"# ") && is_punctuation(line, own);
+    is_sentence && !next.starts_with(b"#") && (has_date || count(next, own) < width)
 }
 
 /// Counts the titles. They are certain only above a line of names with data below it.
@@ -74,7 +89,10 @@ fn titles(lines: &[&[u8]], given: Option<u8>) -> usize {
     // Below the first line, anything but a sentence may be a row of one column.
     let mut others = lines[..titles].iter().skip_while(|line| line.starts_with(b"#")).skip(1);
     let are_titles = others.all(|line| looks_like_sentence(line));
-    if has_data && fits && are_titles && is_header(header) { titles } else { 0 }
+    // The values of one column may contain bars.
+    let is_one_column =
+        separator == b'|' && !lines.first().is_some_and(|it| looks_like_sentence(it));
+    if has_data && fits && are_titles && is_header(header) && !is_one_column { titles } else { 0 }
 }
 
 /// Whether a line has one value at most.
@@ -103,16 +121,17 @@ fn is_header(line: &[u8]) -> bool {
 }
 
 /// Whether a space follows each of these characters, as in a sentence.
-pub(super) fn is_punctuation(line: &[u8], separator: u8) -> bool {
+fn is_punctuation(line: &[u8], separator: u8) -> bool {
     line.split(|it| *it == separator).skip(1).all(|it| it.starts_with(b" "))
 }
 
-/// Returns the most likely separator of a header. One that also fits the first row is preferred.
+/// Returns the most likely separator of a header. The first row only decides a tie.
 pub(super) fn separator(header: &[u8], row: Option<&[u8]>) -> Option<u8> {
     let rank = |separator: &u8| {
         let found = count(header, *separator);
-        let fits = row.is_some_and(|row| count(row, *separator) == found);
-        (fits, found, !is_punctuation(header, *separator))
+        let width = |line: &[u8]| count(without_padding(line), *separator);
+        let fits = row.is_some_and(|row| width(row) == width(header) && has_closed_quotes(row));
+        (found, !is_punctuation(header, *separator), fits)
     };
     SEPARATORS.into_iter().rev().filter(|it| count(header, *it) > 0).max_by_key(rank)
 }
@@ -161,6 +180,14 @@ mod tests {
             "#,name\n#1,Ada",
             "#id,name\nx,Ada,\ny,Bob,",
             "#id,note,name\nx,\"two\nlines\",Ada",
+            "#user\tgroups\nada\tdev,ops,qa\nbob\tdev",
+            "#id,name,\nx,Ada\ny,Bob",
+            "# of items,name\n# 1,Ada\n# 2,Bob",
+            "# tag\n# a\n# b",
+            "# 2026-03-04 sales,region\nhigh,north\nlow,south",
+            "#CHROM\tPOS\tID\nchrX\tNA",
+            "#tag\nfoo|bar\nbaz",
+            "address\nMain Street|Rome\nHigh Street|12",
             "tags\na|b\nc|d",
             "tags\nred\na|b\nc|1",
             "\"id\nof it\",v\n1,2",
@@ -175,7 +202,8 @@ mod tests {
     fn first_row_decides_between_separators() {
         let found = |header: &str, row: &str| separator(header.as_bytes(), Some(row.as_bytes()));
         assert_eq!(found("id,tags|labels", "1,a|b"), Some(b','));
-        assert_eq!(found("id,a|b|c", "1,x"), Some(b','));
+        assert_eq!(found("id;name;price, EUR", "1;Pen;1,50;"), Some(b';'));
+        assert_eq!(found("id;price,net", "1;1,5;"), Some(b';'));
         assert_eq!(found("id|a,b", "1|x"), Some(b'|'));
         assert_eq!(found("id|price, net", "1|1,5"), Some(b'|'));
         assert_eq!(found("id;price,net", "1;1,5"), Some(b';'));

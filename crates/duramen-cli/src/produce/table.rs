@@ -10,14 +10,13 @@ use duramen_command::output;
 use duramen_report::numbers::count;
 use serde::Serializer as _;
 
-use super::cells::Header;
+use super::cells::looks_like_data;
 use super::quotes::CheckedQuotes;
 use super::{RECORD_BYTES_MAX, preamble};
 
 const NEEDS_HEADER: &str = "the first line must name each column once";
 
-const NAME_COLUMNS: &str = "if there is no header, name the columns with --columns A,B,C; if this \
-                            is the header, add --skip-lines 0";
+const NAME_COLUMNS: &str = "if there is no header, name the columns with --columns A,B,C";
 
 /// The options for CSV.
 #[derive(Clone, Debug, Args)]
@@ -127,6 +126,11 @@ fn open<'a>(
             return Err(io::Error::other(format!("it has only {lines}: lower --skip-lines")));
         }
     }
+    if skipped > 0 && input.fill_buf()?.is_empty() {
+        return Err(io::Error::other(
+            "--skip-lines has skipped all of it; only a line feed ends a line",
+        ));
+    }
     let given = options.separator.or(has_tabs.then_some(b'\t'));
     let is_enough = |start: &[u8]| {
         if options.columns.is_empty() {
@@ -174,7 +178,7 @@ fn guess_separator(lines: &[&[u8]], has_tabs: bool) -> u8 {
     let separator = match preamble::separator(header, row) {
         Some(found) if !has_tabs => found,
         // TSV has always stood for CSV as well.
-        Some(found) if !header.contains(&b'\t') && !preamble::is_punctuation(header, found) => {
+        Some(found) if !header.contains(&b'\t') => {
             let found_text = char::from(found);
             output::note(&format!(
                 "warning: the first line has no tab, so the columns are split at {found_text:?}; \
@@ -220,14 +224,14 @@ fn read_header(
     let row = rows.next()?;
     if options.needs_guess() {
         let shown = quoted(Vec::from_iter(&header).join(", ").as_bytes());
-        let problem = format!("the first row, {shown}, looks like data; {NAME_COLUMNS}");
-        match Header::judge(&header, row.as_ref()) {
-            Header::Data => return Err(io::Error::other(problem)),
-            Header::Doubtful => output::note(&format!("warning: {problem}")),
-            Header::Names if header[0].starts_with("# ") => output::note(&format!(
+        if looks_like_data(&header, row.as_ref()) {
+            output::note(&format!(
+                "warning: the first row, {shown}, looks like data; {NAME_COLUMNS}"
+            ));
+        } else if header[0].starts_with("# ") {
+            output::note(&format!(
                 "warning: the columns are {shown}; if that is a comment, use --skip-lines"
-            )),
-            Header::Names => {}
+            ));
         }
     }
     Ok(Some((header, row)))

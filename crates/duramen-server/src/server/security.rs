@@ -39,7 +39,8 @@ impl Security {
         let tls = NodeTls::open(env, dir, config.id, plaintext).map_err(|error| {
             CliError::Failed(format!("could not use --tls-dir {}: {error}", dir.display()))
         })?;
-        check_names(config, &tls)?;
+        let is_new = !env.disk.names(&config.dir).is_ok_and(|names| !names.is_empty());
+        check_names(config, &tls, is_new)?;
         env.net = Arc::new(tls.clone());
         Ok(Self { tls: Some(tls) })
     }
@@ -92,8 +93,9 @@ impl Security {
     }
 }
 
-/// Rejects a certificate with which the node could not join, and warns of one that clients reject.
-fn check_names(config: &ServerConfig, tls: &NodeTls) -> Result<(), CliError> {
+/// Rejects a certificate with which a new node could not join. A node with data may be alone despite
+/// its seeds, so it only warns, as it does of an address for clients.
+fn check_names(config: &ServerConfig, tls: &NodeTls, is_new: bool) -> Result<(), CliError> {
     let problem = |address: &str, others: &str| {
         format!(
             "the node's certificate lacks the host of {address}, so {others} cannot connect: issue \
@@ -103,7 +105,7 @@ fn check_names(config: &ServerConfig, tls: &NodeTls) -> Result<(), CliError> {
     let peer = &config.advertise_peer;
     if !tls.is_valid_for(peer) {
         let may_be_alone = matches!(&config.seeds[..], [seed] if *seed == config.advertise || tls.is_valid_for(seed));
-        if !may_be_alone {
+        if is_new && !may_be_alone {
             return Err(CliError::Usage(problem(peer, "other nodes")));
         }
         tracing::warn!("{}", problem(peer, "other nodes"));
