@@ -11,6 +11,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
+from confluent_kafka import Producer
 from conftest import Cluster
 from google.rpc.http_pb2 import HttpHeader
 from python_sdk import load, running
@@ -213,7 +214,7 @@ def test_session_keeps_its_order_and_its_state(client, name):
 
 def test_one_producer_for_many_topics(cluster, client, name):
     small, large = client.admin.create_topic(f"{name}.small", config={"max.message.bytes": 2000}).name, client.admin.create_topic(name).name
-    with pytest.raises(duramen.RecordTooLargeError), client.multi_producer() as producer:
+    with pytest.raises(duramen.RecordTooLargeError, match=f"records for {small} have failed"), client.multi_producer() as producer:
         assert producer.send_now(small, "a").offset == 0
         with pytest.raises(duramen.NotFoundError):
             producer.send(f"{name}.typo", "x")
@@ -241,6 +242,22 @@ def test_conditional_append(client, topic):
         with pytest.raises(duramen.InvalidError, match="records must be for the topic"):
             appender.append([duramen.Output("other", "a")], expected=5)
     assert client.admin.list_offsets(topic, "latest") == {0: 5, 1: 7}
+
+
+def test_replay_up_to_a_conflict_waits_for_an_open_transaction(cluster, client, topic):
+    transaction = Producer({"bootstrap.servers": cluster.kafka, "transactional.id": topic})
+    transaction.init_transactions()
+    transaction.begin_transaction()
+    transaction.produce(topic, "open", partition=0)
+    transaction.flush()
+    appender = client.appender(topic)
+    assert appender.append([duramen.Output(topic, "rival")], expected=6) == 7
+    with pytest.raises(duramen.ConflictError) as conflict:
+        appender.append([duramen.Output(topic, "late")], expected=5)
+    missed, rival = client.replay(topic, since={0: 5}, until={0: conflict.value.end}), client.replay(topic, since=6, until=7)
+    assert places(client.replay(topic, since=5, until=99)) == []
+    transaction.commit_transaction()
+    assert [[record.value for record in replay] for replay in [missed, rival]] == [[b"open", b"rival"], [b"rival"]]
 
 
 def test_administration_of_queues_and_nodes(cluster, client, topic):

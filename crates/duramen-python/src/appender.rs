@@ -8,7 +8,7 @@ use duramen_client::{
 use pyo3::prelude::*;
 
 use crate::arguments::{Any, Keywords, Options, read};
-use crate::call::{Call, NONE};
+use crate::call::{Call, Effect, NONE, within};
 use crate::error::{self, invalid};
 use crate::outcome::Output;
 use crate::runtime::Local;
@@ -50,7 +50,8 @@ impl Appender {
         options: Option<&Keywords<'_>>,
     ) -> PyResult<Call> {
         let shared = Arc::clone(self.0.get()?);
-        let partition = Options::parse(options, partition)?;
+        let (partition, timeout) =
+            Options::parse(options, |options| Ok((partition(options)?, options.get("timeout")?)))?;
         let expected = read("expected", expected)?;
         let outputs: Vec<Output> = read("records", records)?;
         if outputs.iter().any(|output| output.topic != shared.topic) {
@@ -61,7 +62,8 @@ impl Appender {
             for record in &records {
                 shared.timing.check(&shared.topic, record).await?;
             }
-            let outcome = Box::pin(shared.appender.append(partition, expected, &records)).await?;
+            let append = Box::pin(shared.appender.append(partition, expected, &records));
+            let outcome = within(timeout, "append the records", Effect::Possible, append).await?;
             Ok(Appended { outcome, expected })
         })
     }

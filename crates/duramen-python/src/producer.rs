@@ -10,7 +10,7 @@ use futures::{FutureExt, TryFutureExt};
 use pyo3::prelude::*;
 
 use crate::arguments::{Any, Keywords, Options, read};
-use crate::call::{Call, Effect, NONE, within};
+use crate::call::{Call, Effect, within};
 use crate::descriptions::Stored;
 use crate::error::convert;
 use crate::log;
@@ -38,32 +38,57 @@ struct Shared {
 
 #[derive(Default)]
 struct Batches {
-    /// One delivery of each batch whose result was not examined yet.
-    pending: Vec<sdk::Delivery>,
+    /// One delivery of each batch whose result was not examined yet, with its topic.
+    pending: Vec<(String, sdk::Delivery)>,
     /// The partitions whose newest batch is not pending, because `send_now` has begun it and reports
     /// its result.
     untracked: BTreeMap<String, BTreeSet<PartitionId>>,
-    /// The first failure that was not reported yet.
-    failure: Option<ClientError>,
+    /// The first failure of each topic that was not reported yet.
+    failures: BTreeMap<String, ClientError>,
+}
+
+/// The end of a flush or a close. Becomes `None`, or an exception with a note for each failed topic.
+struct Report {
+    error: Option<ClientError>,
+    failures: BTreeMap<String, ClientError>,
+}
+
+impl<'py> IntoPyObject<'py> for Report {
+    type Target = PyAny;
+    type Output = Any<'py>;
+    type Error = PyErr;
+
+    fn into_pyobject(self, py: Python<'py>) -> PyResult<Any<'py>> {
+        let Some(error) = self.error.or_else(|| self.failures.values().next().cloned()) else {
+            return Ok(py.None().into_bound(py));
+        };
+        let error = convert(error);
+        for (topic, failure) in self.failures {
+            let note = format!("records for {topic} have failed: {failure}");
+            error.value(py).call_method1("add_note", (note,))?;
+        }
+        Err(error)
+    }
 }
 
 impl Batches {
-    fn examine(&mut self) -> &mut Option<ClientError> {
-        self.pending.retain_mut(|delivery| {
+    fn examine(&mut self) {
+        self.pending.retain_mut(|(topic, delivery)| {
             let Some(result) = delivery.now_or_never() else { return true };
-            self.failure = self.failure.take().or(result.err());
+            if let Err(error) = result {
+                self.failures.entry(std::mem::take(topic)).or_insert(error);
+            }
             false
         });
-        &mut self.failure
     }
 
-    fn add(&mut self, delivery: sdk::Delivery) {
+    fn add(&mut self, topic: &str, delivery: sdk::Delivery) {
         if self.pending.len() == self.pending.capacity() {
             self.examine();
             // Keeps the cost for each batch constant.
             self.pending.reserve(self.pending.len());
         }
-        self.pending.push(delivery);
+        self.pending.push((topic.to_owned(), delivery));
     }
 }
 
@@ -73,13 +98,15 @@ impl Shared {
         let untracked = batches.untracked.get_mut(topic);
         let was_untracked = untracked.is_some_and(|it| it.remove(&delivery.partition()));
         if was_untracked || delivery.starts_batch() {
-            batches.add(delivery.clone());
+            batches.add(topic, delivery.clone());
         }
         Delivery(Local::new(delivery))
     }
 
-    fn report(&self) -> Result<(), ClientError> {
-        lock(&self.batches).examine().take().map_or(Ok(()), Err)
+    fn report(&self, error: Option<ClientError>) -> Report {
+        let mut batches = lock(&self.batches);
+        batches.examine();
+        Report { error, failures: std::mem::take(&mut batches.failures) }
     }
 
     async fn send(
@@ -95,13 +122,14 @@ impl Shared {
 /// The record of a `send_now`. If that call ends without a result, the next flush reports it.
 struct Awaited<'a> {
     batches: &'a Mutex<Batches>,
+    topic: &'a str,
     unreported: Option<sdk::Delivery>,
 }
 
 impl Drop for Awaited<'_> {
     fn drop(&mut self) {
         if let Some(delivery) = self.unreported.take() {
-            lock(self.batches).add(delivery);
+            lock(self.batches).add(self.topic, delivery);
         }
     }
 }
@@ -185,8 +213,11 @@ impl Producer {
                 let mut batches = lock(&shared.batches);
                 batches.untracked.entry(topic.clone()).or_default().insert(delivery.partition());
             }
-            let mut awaited =
-                Awaited { batches: &shared.batches, unreported: Some(delivery.clone()) };
+            let mut awaited = Awaited {
+                batches: &shared.batches,
+                topic: &topic,
+                unreported: Some(delivery.clone()),
+            };
             shared.producer.end_linger(&topic, delivery.partition());
             let result = delivery.await;
             awaited.unreported = None;
@@ -209,7 +240,7 @@ impl Producer {
         let shared = Arc::clone(self.0.get()?);
         let flush = async move {
             shared.producer.flush().await;
-            shared.report().map(|()| NONE)
+            Ok(shared.report(None))
         };
         Ok(Call::inline(within(limit(timeout)?, "store all records", Effect::Possible, flush)))
     }
@@ -222,21 +253,21 @@ impl Producer {
         // Delivers the records even if the call is cancelled and the producer is dropped.
         crate::runtime::spawn(shared.producer.clone().close(None))?.detach();
         Ok(Call::inline(async move {
-            match shared.producer.clone().close(limit).await {
-                Err(unfinished @ ClientError::Unfinished { .. }) => {
-                    *lock(&shared.batches) = Batches::default();
-                    Err(unfinished)
-                }
-                // An earlier call has given up, and has reported that.
-                Err(ClientError::Closed { .. }) => shared.report().map(|()| NONE),
-                closed => shared.report().and(closed).map(|()| NONE),
+            let error = shared.producer.clone().close(limit).await.err();
+            if matches!(error, Some(ClientError::Unfinished { .. })) {
+                // This error stands for the records that were given up.
+                let mut batches = lock(&shared.batches);
+                batches.examine();
+                batches.pending.clear();
             }
+            // `Closed` means that an earlier call has given up, and has reported that.
+            Ok(shared.report(error.filter(|it| !matches!(it, ClientError::Closed { .. }))))
         }))
     }
 
     /// Whether records of this process are in flight, or have failed without a report.
     fn needs_flush(&self) -> bool {
-        self.is_sending() || self.0.get().is_ok_and(|it| lock(&it.batches).failure.is_some())
+        self.is_sending() || self.0.get().is_ok_and(|it| !lock(&it.batches).failures.is_empty())
     }
 
     /// Whether records of this process are in flight.

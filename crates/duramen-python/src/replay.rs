@@ -138,45 +138,49 @@ impl Range {
     async fn offsets(&self, client: &Client, topic: &str) -> Result<Offsets, ClientError> {
         let asked = self.partitions.iter().flatten().map(|id| (*id, Start::Last(0))).collect();
         let found = client.admin().list_offsets(topic, &asked).await?;
-        self.check_common_offsets(topic, &found)?;
+        self.refuse_times(&found)?;
+        // The longest partition comes last, and names the valid range.
+        let mut found = Vec::from_iter(found);
+        found.sort_by_key(|(_, found)| found.high_watermark);
         let mut offsets = Offsets::new();
-        for (partition, found) in found {
-            let mut since = self.since.offset(partition);
-            if matches!(self.since, Limit::All(_)) {
-                since = since.map(|since| since.min(found.high_watermark));
-            }
-            let start = since.map_or(Bound::Unbounded, Bound::Included);
+        let mut too_short = Vec::new();
+        for (partition, PartitionOffsets { high_watermark, .. }) in found {
+            let start = self.since.offset(partition).map_or(Bound::Unbounded, Bound::Included);
             let end = self.until.offset(partition).map_or(Bound::Unbounded, Bound::Excluded);
-            offsets.insert(partition, (start, end));
+            let mut bounds = (start, end);
+            if matches!(self.since, Limit::All(Start::Offset(since)) if since > high_watermark) {
+                // The offset may exist behind an open transaction.
+                match client.admin().resolve_offsets(topic, [(partition, bounds)]).await {
+                    Ok(_) => {}
+                    Err(error @ ClientError::OffsetOutOfRange { .. }) => {
+                        too_short.push(error);
+                        bounds = (Bound::Included(high_watermark), Bound::Excluded(high_watermark));
+                    }
+                    Err(error) => return Err(error),
+                }
+            }
+            offsets.insert(partition, bounds);
+        }
+        if too_short.len() == offsets.len()
+            && let Some(error) = too_short.pop()
+        {
+            return Err(error);
         }
         Ok(offsets)
     }
 
-    fn check_common_offsets(
+    fn refuse_times(
         &self,
-        topic: &str,
         found: &BTreeMap<PartitionId, PartitionOffsets>,
     ) -> Result<(), ClientError> {
-        let longest = found.iter().max_by_key(|(_, found)| found.high_watermark);
-        let Some((partition, longest)) = longest else { return Ok(()) };
+        let longest = found.values().map(|found| found.high_watermark).max().unwrap_or_default();
         for (option, limit) in [("since", &self.since), ("until", &self.until)] {
-            let Limit::All(Start::Offset(offset)) = *limit else { continue };
-            if offset <= longest.high_watermark {
-                continue;
-            }
-            if looks_like_a_time(offset.get()) {
+            if let Limit::All(Start::Offset(offset)) = *limit
+                && offset > longest
+                && looks_like_a_time(offset.get())
+            {
                 let rule = "a number is an offset; pass a datetime for a time";
                 return Err(ClientError::InvalidOption { option, rule });
-            }
-            // Any larger `until` means the end.
-            if option == "since" {
-                return Err(ClientError::OffsetOutOfRange {
-                    topic: topic.into(),
-                    partition: *partition,
-                    offset,
-                    log_start_offset: Some(longest.log_start_offset),
-                    high_watermark: Some(longest.high_watermark),
-                });
             }
         }
         Ok(())

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
 
+use duramen_proto::v1;
 use duramen_types::{Offset, PartitionId};
 
 use super::Admin;
@@ -32,7 +33,8 @@ pub(crate) fn wanted<R: RangeBounds<Offset>>(
 impl Admin {
     /// Returns the part of each range that exists now, for
     /// [`ConsumerOptions::offsets`](crate::ConsumerOptions::offsets). A range without a start begins
-    /// at the first retained record. No range ends after the end of its partition.
+    /// at the first retained record. A range that ends after its partition is cut to the readable
+    /// records. One that ends within an open transaction is not, so its reader waits for that.
     ///
     /// # Errors
     /// [`ClientError::OffsetOutOfRange`] if a partition does not have its start;
@@ -47,12 +49,36 @@ impl Admin {
         let ends = wanted.keys().map(|partition| (*partition, Start::Last(0))).collect();
         let mut ranges = BTreeMap::new();
         for (partition, found) in self.list_offsets(topic, &ends).await? {
-            if let Some(bounds) = wanted.get(&partition) {
-                ranges.insert(partition, resolve(topic, partition, *bounds, &found)?);
+            let Some(bounds) = wanted.get(&partition) else { continue };
+            let mut log_end = found.high_watermark;
+            if is_beyond(bounds.0, log_end) || is_beyond(bounds.1, log_end) {
+                log_end = log_end.max(self.log_end(topic, partition).await?);
             }
+            ranges.insert(partition, resolve(topic, partition, *bounds, &found, log_end)?);
         }
         Ok(ranges)
     }
+
+    /// Returns the end of a partition, including the offsets that open transactions hold back.
+    async fn log_end(&self, topic: &str, partition: PartitionId) -> Result<Offset, ClientError> {
+        let request = v1::FetchRequest {
+            topic: topic.to_owned(),
+            partition: partition.get(),
+            position: Some(Start::Last(0).into()),
+            max_bytes: 1,
+            ..v1::FetchRequest::default()
+        };
+        let call = self.cluster.call_any("find the end of a partition", |node| {
+            let request = request.clone();
+            async move { node.log().fetch(request).await }
+        });
+        let found = Box::pin(call).await?;
+        Ok(Offset::new(found.high_watermark.saturating_add(found.unstable_offsets)))
+    }
+}
+
+fn is_beyond(bound: Bound<Offset>, end: Offset) -> bool {
+    matches!(bound, Bound::Included(offset) | Bound::Excluded(offset) if offset >= end)
 }
 
 fn resolve(
@@ -60,6 +86,7 @@ fn resolve(
     partition: PartitionId,
     (start, end): (Bound<Offset>, Bound<Offset>),
     found: &PartitionOffsets,
+    log_end: Offset,
 ) -> Result<Range<Offset>, ClientError> {
     let after = |offset: Offset| Offset::new(offset.get().saturating_add(1));
     let start = match start {
@@ -76,10 +103,11 @@ fn resolve(
         return Err(invalid("a range must not end before it starts"));
     }
     let start = start.unwrap_or(found.log_start_offset);
-    if start < found.log_start_offset || start > found.high_watermark {
+    if start < found.log_start_offset || start > log_end {
         return Err(out_of_range(topic, partition, start, found));
     }
-    Ok(start..end.clamp(start, found.high_watermark))
+    let end = if end <= log_end { end } else { found.high_watermark };
+    Ok(start..end.max(start))
 }
 
 /// Returns the error for an offset that a partition does not have.
@@ -119,7 +147,7 @@ mod tests {
         };
         let start = range.start_bound().cloned().map(Offset::new);
         let end = range.end_bound().cloned().map(Offset::new);
-        let range = resolve("t", PartitionId::new(0), (start, end), &found);
+        let range = resolve("t", PartitionId::new(0), (start, end), &found, found.high_watermark);
         range.map(|it| it.start.get()..it.end.get()).map_err(|error| error.to_string())
     }
 

@@ -278,7 +278,8 @@ impl LogService for FakeNode {
     }
 
     async fn fetch(&self, _request: Request<v1::FetchRequest>) -> Reply<v1::FetchResponse> {
-        Err(Status::unimplemented("the client uses streams"))
+        // The client reads with streams. This call only asks for open transactions.
+        Ok(Response::new(v1::FetchResponse::default()))
     }
 
     async fn fetch_stream(

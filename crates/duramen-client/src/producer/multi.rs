@@ -1,7 +1,7 @@
 //! A producer for any number of topics.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -16,8 +16,9 @@ const CLOSED: ClientError = ClientError::Closed { what: "producer" };
 /// Like a [`Producer`], with a topic for each record. All topics share one buffer of
 /// [`ProducerOptions::in_flight_bytes`]. Clones share their state.
 ///
-/// The first record of a topic waits until the topic is looked up. If a topic is re-created, one
-/// `send` fails with [`ClientError::TopicRecreated`], and later ones use the new topic.
+/// The first record of a topic waits until the topic is looked up. If a topic is re-created, the
+/// records that were accepted for the old one fail with [`ClientError::TopicRecreated`], and so does
+/// one more `send`. Later ones use the new topic.
 ///
 /// ```no_run
 /// # async fn example(client: duramen_client::Client) -> Result<(), duramen_client::ClientError> {
@@ -38,18 +39,72 @@ struct Shared {
     options: ProducerOptions,
     room: Arc<Semaphore>,
     topics: Mutex<Topics>,
-    /// Lets concurrent first records of a topic share one lookup, and keep their order.
-    opening: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug, Default)]
 struct Topics {
     producers: BTreeMap<String, Producer>,
+    /// The topics whose first records still wait.
+    gates: BTreeMap<String, Weak<Gate>>,
     is_closed: bool,
 }
 
+/// Keeps the order of the records that wait for one lookup. Holds the lookup's error.
+type Gate = tokio::sync::Mutex<Option<ClientError>>;
+
+/// How a record gets to the producer of its topic.
+enum Way {
+    Direct(Producer),
+    Through(Arc<Gate>),
+}
+
+impl Topics {
+    /// Returns the producer of a topic. One that has stopped is forgotten, and returns its error.
+    fn known(&mut self, topic: &str) -> Result<Option<Producer>, ClientError> {
+        if self.is_closed {
+            return Err(CLOSED);
+        }
+        let Some(producer) = self.producers.get(topic).cloned() else { return Ok(None) };
+        if let Err(error) = producer.shared.check_open() {
+            self.producers.remove(topic);
+            return Err(error);
+        }
+        Ok(Some(producer))
+    }
+
+    fn way(&mut self, topic: &str) -> Result<Way, ClientError> {
+        if let Some(gate) = self.gates.get(topic).and_then(Weak::upgrade) {
+            return Ok(Way::Through(gate));
+        }
+        if let Some(producer) = self.known(topic)? {
+            return Ok(Way::Direct(producer));
+        }
+        self.gates.retain(|_, gate| gate.strong_count() > 0);
+        let gate = Arc::default();
+        self.gates.insert(topic.to_owned(), Arc::downgrade(&gate));
+        Ok(Way::Through(gate))
+    }
+
+    fn add(&mut self, topic: &str, producer: Producer) -> Result<(), ClientError> {
+        if self.is_closed {
+            return Err(CLOSED);
+        }
+        if self.producers.len() >= limits::PRODUCER_TOPICS_MAX {
+            // Calls get their clones under the same lock.
+            let is_used = |producer: &Producer| Arc::strong_count(&producer.workers) > 1;
+            self.producers.retain(|_, it| is_used(it) || it.shared.unresolved_records() > 0);
+        }
+        if self.producers.len() >= limits::PRODUCER_TOPICS_MAX {
+            let rule = "at most 10,000 topics can have undelivered records";
+            return Err(ClientError::InvalidOption { option: "topic", rule });
+        }
+        self.producers.insert(topic.to_owned(), producer);
+        Ok(())
+    }
+}
+
 impl Client {
-    /// Creates a producer for up to 10,000 topics.
+    /// Creates a producer for any topics.
     ///
     /// # Errors
     /// [`ClientError::InvalidOption`].
@@ -61,14 +116,7 @@ impl Client {
         }
         let cluster = Arc::clone(&self.cluster);
         let room = Arc::new(Semaphore::new(options.in_flight_bytes));
-        let opening = tokio::sync::Mutex::default();
-        Ok(MultiProducer(Arc::new(Shared {
-            cluster,
-            options,
-            room,
-            topics: Mutex::default(),
-            opening,
-        })))
+        Ok(MultiProducer(Arc::new(Shared { cluster, options, room, topics: Mutex::default() })))
     }
 }
 
@@ -78,11 +126,11 @@ impl MultiProducer {
     /// # Errors
     /// Those of that method, and of [`Client::producer`].
     pub async fn send(&self, topic: &str, record: ProducerRecord) -> Result<Delivery, ClientError> {
-        let producer = match self.known(topic)? {
-            Some(producer) => producer,
-            None => Box::pin(self.open(topic)).await?,
-        };
-        producer.send(record).await
+        let way = lock(&self.0.topics).way(topic)?;
+        match way {
+            Way::Direct(producer) => producer.send(record).await,
+            Way::Through(gate) => Box::pin(self.send_in_turn(&gate, topic, record)).await,
+        }
     }
 
     /// Like [`Producer::send_now`].
@@ -102,9 +150,13 @@ impl MultiProducer {
     /// Like [`Producer::try_send`].
     ///
     /// # Errors
-    /// Those of that method. [`ClientError::BufferFull`] also if no `send` has looked up the topic.
+    /// Those of that method. [`ClientError::BufferFull`] also until a `send` has looked up the topic.
     pub fn try_send(&self, topic: &str, record: &ProducerRecord) -> Result<Delivery, ClientError> {
-        self.known(topic)?.ok_or(ClientError::BufferFull)?.try_send(record)
+        let way = lock(&self.0.topics).way(topic)?;
+        match way {
+            Way::Direct(producer) => producer.try_send(record),
+            Way::Through(_) => Err(ClientError::BufferFull),
+        }
     }
 
     /// Like [`Producer::end_linger`].
@@ -155,51 +207,45 @@ impl MultiProducer {
         topics.producers.values().cloned().collect()
     }
 
-    /// Returns the producer of a topic. One that has stopped is forgotten, and returns its error.
-    fn known(&self, topic: &str) -> Result<Option<Producer>, ClientError> {
-        let mut topics = lock(&self.0.topics);
-        if topics.is_closed {
-            return Err(CLOSED);
+    async fn send_in_turn(
+        &self,
+        gate: &Gate,
+        topic: &str,
+        record: ProducerRecord,
+    ) -> Result<Delivery, ClientError> {
+        let mut failure = gate.lock().await;
+        if let Some(error) = &*failure {
+            return Err(error.clone());
         }
-        let Some(producer) = topics.producers.get(topic).cloned() else { return Ok(None) };
-        if let Err(error) = producer.shared.check_open() {
-            topics.producers.remove(topic);
-            return Err(error);
+        match self.open(topic).await {
+            Ok(producer) => producer.send(record).await,
+            Err(error) => {
+                // Only the records that already wait share this error.
+                lock(&self.0.topics).gates.remove(topic);
+                *failure = Some(error.clone());
+                Err(error)
+            }
         }
-        Ok(Some(producer))
     }
 
     async fn open(&self, topic: &str) -> Result<Producer, ClientError> {
-        let Shared { cluster, options, room, topics, opening } = &*self.0;
-        let late = ClientError::Timeout {
-            what: "look up the topic",
-            after: cluster.options.request_timeout,
-            maybe_done: false,
-            last: None,
-        };
-        let turn = tokio::time::timeout(cluster.options.request_timeout, opening.lock());
-        let _turn = turn.await.map_err(|_| late)?;
-        if let Some(producer) = self.known(topic)? {
+        let Shared { cluster, options, room, topics } = &*self.0;
+        let known = lock(topics).known(topic)?;
+        if let Some(producer) = known {
             return Ok(producer);
         }
         let producer =
-            Producer::with_room(Arc::clone(cluster), topic, options.clone(), Arc::clone(room))
-                .await?;
-        let mut topics = lock(topics);
-        if topics.is_closed {
-            return Err(CLOSED);
-        }
-        if topics.producers.len() >= limits::PRODUCER_TOPICS_MAX {
-            let rule = "a producer can write to at most 10,000 topics";
-            return Err(ClientError::InvalidOption { option: "topic", rule });
-        }
-        topics.producers.insert(topic.to_owned(), producer.clone());
+            Producer::with_room(Arc::clone(cluster), topic, options.clone(), Arc::clone(room));
+        let producer = producer.await?;
+        lock(topics).add(topic, producer.clone())?;
         Ok(producer)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt as _;
+
     use super::*;
     use crate::fake::Fake;
 
@@ -223,6 +269,21 @@ mod tests {
         assert_eq!(fake.lock().partition("u", 0).values(), ["b"]);
         let late = producer.send("t", ProducerRecord::new("x")).await;
         assert!(matches!(late, Err(ClientError::Closed { .. })));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn later_record_does_not_overtake_those_that_wait_for_the_lookup() {
+        let (fake, producer) = start(ProducerOptions::default()).await;
+        let send = |value| Box::pin(producer.send("t", ProducerRecord::new(value)));
+        let (mut first, mut second) = (send("a"), send("b"));
+        assert!(
+            first.as_mut().now_or_never().is_none() && second.as_mut().now_or_never().is_none()
+        );
+        drop(first.await.unwrap());
+        let (third, second) = tokio::join!(biased; send("c"), second);
+        third.and(second).unwrap().await.unwrap();
+        producer.flush().await;
+        assert_eq!(fake.values(0), ["a", "b", "c"]);
     }
 
     #[tokio::test(start_paused = true)]
