@@ -117,6 +117,17 @@ def test_listener_acts_before_the_first_record_of_a_partition(cluster, client, t
     asyncio.run(main())
 
 
+def test_seek_at_a_grant_does_not_race_with_the_start_of_its_partition(client, topic):
+    def start_late(event):
+        for _, partition in event.partitions if event.kind == "granted" else []:
+            consumer.seek(partition, 4)
+
+    for number in range(100):
+        with client.group_consumer(f"{topic}.{number}", topic) as consumer:
+            consumer.listen(start_late)
+            assert sorted(places(consumer.records(timeout=0))) == [(0, 4), (1, 4)]
+
+
 def test_pause_holds_back_an_unfinished_batch(client, topic):
     with client.group_consumer(topic, topic) as consumer:
         paused = next(iter(consumer.batches()))[0].partition

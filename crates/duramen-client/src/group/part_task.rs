@@ -11,21 +11,15 @@ use super::shared::Shared;
 use crate::cluster::PinnedTopic;
 use crate::consumer::fetcher::Fetcher;
 use crate::retry::Backoff;
-use crate::{ClientError, ErrorKind, Start};
+use crate::{ClientError, ErrorKind};
 
 /// Finds the position of a partition and fetches it until the task is aborted.
 pub(super) async fn run(terms: Terms, shared: Weak<Shared>, start: StartPart) {
     let topic = pinned(&start.name);
     match locate(&terms, &topic, &start).await {
         Ok(Located { offset, leader_epoch }) => {
-            let is_wanted = shared.upgrade().is_some_and(|shared| {
-                let fresh = start.committed.is_none();
-                shared.located(&start, fresh.then_some((offset, leader_epoch)))
-            });
-            // Otherwise, the position was changed by a seek.
-            if is_wanted {
-                let at_first = start.committed.is_none() && start.initial == Start::First;
-                start.slot.begin(offset, at_first);
+            if let Some(shared) = shared.upgrade() {
+                shared.located(&start, offset, leader_epoch);
             }
         }
         Err(error) => start.slot.fail(error),

@@ -49,29 +49,33 @@ impl Shared {
     /// Starts the tasks of granted partitions.
     pub(super) fn start(self: &Arc<Self>, parts: Vec<StartPart>) {
         for start in parts {
-            let (key, life) = (start.key, start.life);
+            let (key, slot) = (start.key, Arc::clone(&start.slot));
             let run = part_task::run(self.terms.clone(), Arc::downgrade(self), start);
             let task = self.terms.cluster.env.tasks.critical("client-group-partition", run);
-            // Otherwise, the partition was lost again, and dropping the handle stops its task.
-            if let Some(part) = self.lock().parts.get_mut(&key).filter(|part| part.life == life) {
+            // Otherwise, the partition was lost again, and dropping the handle stops its task. Its life
+            // is no proof of that, because another thread may have made a seek.
+            let is_same = |part: &&mut part::Part| Arc::ptr_eq(&part.slot, &slot);
+            if let Some(part) = self.lock().parts.get_mut(&key).filter(is_same) {
                 part.task = Some(task);
             }
         }
     }
 
-    /// Handles the result of the position lookup. `initial` is a position that must be committed
-    /// before records are returned. Returns `false` if the partition should no longer start there.
-    pub(super) fn located(&self, start: &StartPart, initial: Option<(Offset, Term)>) -> bool {
+    /// Starts a partition at the position that was looked up, unless a seek has come first. A position
+    /// that is not the committed one must be committed before records are returned.
+    pub(super) fn located(&self, start: &StartPart, offset: Offset, leader_epoch: Term) {
         let mut core = self.lock();
         let is_same = |part: &&mut part::Part| part.life == start.life && !part.revoked;
-        let Some(part) = core.parts.get_mut(&start.key).filter(is_same) else { return false };
-        if let Some((offset, leader_epoch)) = initial {
+        let Some(part) = core.parts.get_mut(&start.key).filter(is_same) else { return };
+        let is_fresh = start.committed.is_none();
+        // Under the lock, so that it cannot undo a seek.
+        part.slot.begin(offset, is_fresh && start.initial == crate::Start::First);
+        if is_fresh {
             part.progress = Progress::new(offset, leader_epoch, None);
             part.stage = Stage::Initial;
             drop(core);
             self.changed.notify_one();
         }
-        true
     }
 
     /// Marks a record as processed.
