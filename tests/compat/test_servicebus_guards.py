@@ -147,7 +147,9 @@ def keys_in(root, topic):
 
 
 def doctor(cluster):
-    return run(cluster, "doctor --json", check=False)
+    """Leaves out the note on queues without workers, which these tests have."""
+    findings = json.loads(run(cluster, "doctor --json", check=False))["findings"]
+    return json.dumps([finding for finding in findings if finding["check"] != "queue-idle"])
 
 
 def test_action_needs_write_on_its_topic(root, shop, topic, subscription, finalized):
