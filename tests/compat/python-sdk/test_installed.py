@@ -64,8 +64,10 @@ def orders(cluster, python):
             if number == RECORDS // 2:
                 kill_leader(cluster, python)
             process.stdin.write(f"{number % KEYS}:{number:01000}\n")
-        # A slow change of leader is logged.
-        assert "Traceback" not in process.communicate(timeout=180)[1] and process.returncode == 0
+        printed, logged = process.communicate(timeout=180)
+        # Only a slow change of leader may be logged.
+        unexpected = [line for line in logged.splitlines() if not line.startswith("still trying to ")]
+        assert (printed, unexpected, process.returncode) == ("", [], 0)
 
 
 @pytest.mark.timeout(600, func_only=True)
