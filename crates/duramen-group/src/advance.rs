@@ -2,7 +2,8 @@
 //!
 //! The shard of a group also coordinates that transaction, so one command stores both the offsets
 //! and the verdict. Each offset names the one that it replaces. Therefore, of all attempts to
-//! commit the same records, at most one succeeds.
+//! commit the same records, at most one succeeds. The transaction of a client has its coordinator
+//! elsewhere. It stages its offsets, and no other may pass the checks until it has ended.
 
 use std::sync::Arc;
 
@@ -14,6 +15,7 @@ use crate::epoch::MemberEpoch;
 use crate::name::{GroupName, MemberId};
 use crate::outcome::{Outcome, Refusal};
 use crate::state::State;
+use crate::transactions::Stage;
 
 /// Offsets of a member that are committed all together or not at all.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,7 +43,46 @@ pub struct AdvancedOffset {
     pub leader_epoch: Option<Term>,
 }
 
+impl AdvancedOffset {
+    fn to_commit(self) -> OffsetCommit {
+        let Self { partition, to: offset, leader_epoch, .. } = self;
+        OffsetCommit { partition, offset, leader_epoch, metadata: Box::default() }
+    }
+}
+
 impl State {
+    /// Whether a transaction other than `own` may still change the offsets of an advance.
+    #[must_use]
+    pub fn is_contested(&self, advance: &Advance, own: Option<&Transaction>) -> bool {
+        self.staged().all().any(|(transaction, group, staged)| {
+            group == advance.group.as_str()
+                && own != Some(transaction)
+                && advance.offsets.iter().any(|it| staged.contains_key(&it.partition))
+        })
+    }
+
+    /// Stages the offsets, unless others are staged or committed in their place.
+    pub(crate) fn stage_advance(
+        &mut self,
+        advance: &Advance,
+        transaction: &Transaction,
+    ) -> Result<Outcome, Refusal> {
+        if self.is_contested(advance, Some(transaction)) {
+            return Ok(Outcome::Transaction(Err(TransactionError::Busy)));
+        }
+        // Another transaction has stored the outputs of these records.
+        if !self.check_advance(advance)? {
+            let group = self.group(&advance.group).ok_or(Refusal::UnknownGroup)?;
+            return Err(Refusal::GroupChanged { fence: group.fence });
+        }
+        self.stage(&Stage {
+            transaction: transaction.clone(),
+            group: advance.group.clone(),
+            committer: None,
+            offsets: advance.offsets.iter().map(|it| it.to_commit()).collect(),
+        })
+    }
+
     /// Returns `true` if an advance can be committed, and `false` if it is already committed.
     ///
     /// # Errors
@@ -86,9 +127,8 @@ impl State {
         }
         let group = self.groups.get_mut(&advance.group).expect("the check has found the group");
         let (before, group) = (group.size(), Arc::make_mut(group));
-        for &AdvancedOffset { partition, to: offset, leader_epoch, .. } in &advance.offsets {
-            let commit = OffsetCommit { partition, offset, leader_epoch, metadata: Box::default() };
-            group.offsets.set(&commit, self.clock);
+        for offset in &advance.offsets {
+            group.offsets.set(&offset.to_commit(), self.clock);
         }
         group.idle_since = self.clock;
         self.size = self.size.less(before).plus(group.size());
@@ -111,8 +151,8 @@ impl State {
 
 #[cfg(test)]
 mod tests {
-    use duramen_transaction::TransactionalId;
-    use duramen_types::{FeatureLevel, ProducerId};
+    use duramen_transaction::{Producer, TransactionalId};
+    use duramen_types::{FeatureLevel, ProducerEpoch, ProducerId};
 
     use super::*;
     use crate::command::{self, Change, Command, ExpiryCause};
@@ -165,6 +205,25 @@ mod tests {
         fn advance(&mut self, ranges: &[(u64, u64)], transaction: Option<&Transaction>) -> Outcome {
             let change = self.change(ranges, transaction);
             run(&mut self.log.state, change)
+        }
+
+        fn stage(&mut self, range: (u64, u64), transaction: &Transaction) -> Outcome {
+            let change = self.staging(range, transaction);
+            run(&mut self.log.state, change)
+        }
+
+        fn staging(&self, range: (u64, u64), transaction: &Transaction) -> Change {
+            let Change::Transaction(TransactionChange::Advance(advance, _)) =
+                self.change(&[range], None)
+            else {
+                unreachable!()
+            };
+            Change::Transaction(TransactionChange::StageAdvance(advance, transaction.clone()))
+        }
+
+        fn end(&mut self, transaction: &Transaction, verdict: Verdict) {
+            let end = TransactionChange::End(transaction.clone(), verdict);
+            run(&mut self.log.state, Change::Transaction(end));
         }
 
         /// The committed offsets, and the verdict of the unfinished transaction.
@@ -226,6 +285,40 @@ mod tests {
         story.log.apply(command::Action::Expire { member, epoch, cause: ExpiryCause::Session });
         assert_eq!(story.advance(&[(5, 7)], Some(&open)), Outcome::Refused(Refusal::UnknownMember));
         assert_eq!(story.stored(), ([5, 5], None));
+    }
+
+    fn of_client(producer: u64) -> Transaction {
+        let producer = Producer { id: ProducerId::new(producer), epoch: ProducerEpoch::ZERO };
+        Transaction { id: TransactionalId::new("t").unwrap(), producer, number: 1 }
+    }
+
+    #[test]
+    fn only_one_transaction_stages_the_same_records() {
+        let mut story = Story::new();
+        let [first, second, third] = [1, 2, 3].map(of_client);
+        let busy = Outcome::Transaction(Err(TransactionError::Busy));
+        assert_eq!(story.stage((5, 7), &first), REPEATED);
+        assert_eq!(story.stage((5, 7), &first), REPEATED, "its own retry");
+        assert_eq!(story.stage((5, 8), &second), busy);
+        story.end(&first, Verdict::Abort);
+        assert_eq!(story.stage((5, 8), &second), REPEATED);
+        assert_eq!(story.stored().0, [5, 5]);
+        story.end(&second, Verdict::Commit);
+        for range in [(5, 8), (5, 9)] {
+            let outcome = story.stage(range, &third);
+            assert!(matches!(outcome, Outcome::Refused(Refusal::GroupChanged { .. })), "{range:?}");
+        }
+        assert_eq!(story.stored().0, [8, 5]);
+    }
+
+    #[test]
+    fn staged_advance_has_fixed_bytes_and_needs_level_fourteen() {
+        let story = Story { since: MemberEpoch::new(4), ..Story::new() };
+        let change = story.staging((5, 7), &of_client(9));
+        let command = Command { at: Timestamp::EPOCH, change };
+        let head = [2, 0, 33, 5, 1, b't', 9, 0, 1, 1, b'g', 1, b'a', 1];
+        assert_eq!(command.encode(), [&head[..], &[1; 16], &[1, 0, 4, 5, 7, 1, 3]].concat());
+        assert_eq!(command.needs(), FeatureLevel::FOURTEEN);
     }
 
     #[test]

@@ -46,6 +46,7 @@ impl Command {
                 TransactionChange::Advance(..)
                 | TransactionChange::Coordinate(_, duramen_transaction::Action::Open { .. }),
             ) => FeatureLevel::SIX,
+            Change::Transaction(TransactionChange::StageAdvance(..)) => FeatureLevel::FOURTEEN,
             Change::Transaction(_) => FeatureLevel::FIVE,
             Change::Group { .. } | Change::ForgetTopics { .. } => FeatureLevel::BASE,
         }

@@ -30,6 +30,8 @@ pub enum TransactionChange {
     /// Commits the offsets of a member together with the transaction of its outputs, if it has any.
     /// The reply is the verdict, or [`Reply::Done`] if the offsets were committed before.
     Advance(Box<Advance>, Option<Transaction>),
+    /// Like `Stage`, with the checks of `Advance`, for a transaction that any shard coordinates.
+    StageAdvance(Box<Advance>, Transaction),
 }
 
 /// Offsets that a transaction commits for a group.
@@ -76,6 +78,9 @@ impl State {
             TransactionChange::Advance(advance, transaction) => {
                 return self.advance(advance, transaction.as_ref(), at);
             }
+            TransactionChange::StageAdvance(advance, transaction) => {
+                return self.stage_advance(advance, transaction).unwrap_or_else(Outcome::Refused);
+            }
             TransactionChange::End(transaction, verdict) => {
                 self.end_transaction(transaction, *verdict)
             }
@@ -84,7 +89,7 @@ impl State {
         Outcome::Transaction(Ok(Reply::Done))
     }
 
-    fn stage(&mut self, stage: &Stage) -> Result<Outcome, Refusal> {
+    pub(crate) fn stage(&mut self, stage: &Stage) -> Result<Outcome, Refusal> {
         let Stage { transaction, group: name, committer, offsets } = stage;
         let context = Context::new(name, self.clock, LIMIT.less(self.size));
         match self.group(name) {
@@ -136,7 +141,9 @@ impl State {
                 copies_ids || group.is_some_and(|it| Arc::strong_count(it) > 1 && it.is_large())
             }
             // An offset has about 64 bytes.
-            TransactionChange::Stage(_) | TransactionChange::End(..) => {
+            TransactionChange::Stage(_)
+            | TransactionChange::StageAdvance(..)
+            | TransactionChange::End(..) => {
                 Arc::strong_count(&self.staged) > 1 && self.staged.bytes() / 64 > SMALL_WORK_ITEMS
             }
         }

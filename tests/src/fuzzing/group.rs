@@ -163,6 +163,7 @@ fn transactions(group: GroupName, offsets: Vec<OffsetCommit>) -> impl Iterator<I
         offsets: offsets.iter().map(offset).collect(),
     };
     let changes = [
+        TransactionChange::StageAdvance(Box::new(advance.clone()), transaction.clone()),
         TransactionChange::Advance(Box::new(advance), Some(transaction.clone())),
         TransactionChange::FenceAll,
         TransactionChange::End(super::transaction::transaction(0), txn::Verdict::Commit),

@@ -41,6 +41,7 @@ const STAGE: u8 = 29;
 const END_TRANSACTION: u8 = 30;
 const FENCE_ALL: u8 = 31;
 const ADVANCE: u8 = 32;
+const STAGE_ADVANCE: u8 = 33;
 
 impl Command {
     /// Encodes the command for the log.
@@ -78,7 +79,9 @@ impl Command {
                 Change::ForgetTopics { index, topics }
             }
             CORRECT_CLOCK => Change::CorrectClock,
-            kind @ COORDINATE..=ADVANCE => Change::Transaction(read_transaction(&mut from, kind)?),
+            kind @ COORDINATE..=STAGE_ADVANCE => {
+                Change::Transaction(read_transaction(&mut from, kind)?)
+            }
             kind => {
                 let group = from.group()?;
                 Change::Group { group, action: read_action(&mut from, kind)? }
@@ -112,6 +115,11 @@ fn write_transaction(to: &mut Writer, change: &TransactionChange) {
             to.blob(&encode(transaction));
             write_advance(to, advance);
         }
+        TransactionChange::StageAdvance(advance, transaction) => {
+            to.byte(STAGE_ADVANCE);
+            to.blob(&encode(transaction));
+            write_advance(to, advance);
+        }
     }
 }
 
@@ -134,6 +142,10 @@ fn read_transaction(from: &mut Reader<'_>, kind: u8) -> Result<TransactionChange
         ADVANCE => {
             let transaction = read_foreign!(from);
             TransactionChange::Advance(Box::new(read_advance(from)?), transaction)
+        }
+        STAGE_ADVANCE => {
+            let transaction = read_foreign!(from);
+            TransactionChange::StageAdvance(Box::new(read_advance(from)?), transaction)
         }
         _ => TransactionChange::FenceAll,
     })
