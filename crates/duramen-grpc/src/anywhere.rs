@@ -80,7 +80,7 @@ impl Anywhere {
             return Box::pin(std::future::ready(Ok(respond(Ok(responses)))));
         }
         let kind = Kind::of(path)
-            .filter(|it| *it == Kind::Groups || is_routed(&self.broker, request.headers()));
+            .filter(|it| it.is_always_routed() || is_routed(&self.broker, request.headers()));
         let Some(kind) = kind else { return Box::pin(self.routes.clone().call(request)) };
         let this = Arc::clone(self);
         Box::pin(async move {

@@ -88,6 +88,7 @@ const REQUESTS: &[Request] = &[
         seed: || [session_lock(), vec![18, 44], vec![7; 44]].concat(),
     },
     Request { run: append, seed: append_request },
+    Request { run: add_records, seed: add_records_request },
 ];
 
 fn request(bytes: &[u8]) -> Verdict {
@@ -115,6 +116,11 @@ fn verdict(translated: bool) -> Verdict {
 fn append(bytes: &[u8]) -> Verdict {
     let Ok(request) = v1::AppendRequest::decode(bytes) else { return Verdict::Refused };
     verdict(crate::append::from_wire(request).is_ok())
+}
+
+fn add_records(bytes: &[u8]) -> Verdict {
+    let Ok(request) = v1::AddRecordsRequest::decode(bytes) else { return Verdict::Refused };
+    verdict(crate::transaction::records_from_wire(request).is_ok())
 }
 
 fn produce(bytes: &[u8]) -> Verdict {
@@ -293,6 +299,14 @@ fn append_request() -> Vec<u8> {
     let payload = v1::produce_request::Payload::Batches(Bytes::from_static(b"batches"));
     let produce = v1::ProduceRequest { payload: Some(payload), ..produce_head() };
     v1::AppendRequest { produce: Some(produce), expected_offset: Some(7) }.encode_to_vec()
+}
+
+fn add_records_request() -> Vec<u8> {
+    let payload = v1::produce_request::Payload::Batches(Bytes::from_static(b"batches"));
+    let produce = v1::ProduceRequest { payload: Some(payload), ..produce_head() };
+    let transactional_id = "bank".to_owned();
+    let producer = v1::TransactionProducer { transactional_id, producer_id: 7, producer_epoch: 2 };
+    v1::AddRecordsRequest { producer: Some(producer), produce: Some(produce) }.encode_to_vec()
 }
 
 fn produce_batches() -> Vec<u8> {

@@ -29,6 +29,7 @@ mod serve;
 mod service;
 mod session;
 mod shared_fetch;
+mod transaction;
 mod translate;
 
 pub use serve::{GrpcOptions, serve, serve_with};

@@ -17,6 +17,7 @@ use duramen_proto::v1::log_service_server::LogServiceServer;
 use duramen_proto::v1::queue_service_server::QueueServiceServer;
 use duramen_proto::v1::security_service_server::SecurityServiceServer;
 use duramen_proto::v1::session_service_server::SessionServiceServer;
+use duramen_proto::v1::transaction_service_server::TransactionServiceServer;
 use tonic::service::RoutesBuilder;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
@@ -34,6 +35,7 @@ use crate::queue::QueueApi;
 use crate::security::SecurityApi;
 use crate::service::{LogApi, LogHandler};
 use crate::session::SessionApi;
+use crate::transaction::TransactionApi;
 
 /// Interval at which the health service checks whether the node is ready.
 const HEALTH_INTERVAL: Duration = Duration::from_millis(200);
@@ -85,6 +87,9 @@ pub fn serve_with<'a>(
         let sessions = Arc::new(SessionApi::new(Arc::clone(&broker)));
         let session_service = SessionServiceServer::from_arc(Arc::clone(&sessions))
             .max_decoding_message_size(request_bytes);
+        let transactions = Arc::new(TransactionApi::new(Arc::clone(&broker)));
+        let transaction_service = TransactionServiceServer::from_arc(Arc::clone(&transactions))
+            .max_decoding_message_size(request_bytes);
         let admin_service = AdminServiceServer::new(AdminApi::new(Arc::clone(&broker)))
             .max_decoding_message_size(request_bytes)
             .max_encoding_message_size(response_bytes);
@@ -107,6 +112,9 @@ pub fn serve_with<'a>(
             }))
             .add_service(Beside::new(Metered::new(backup_service), move |it| backups.direct(it)))
             .add_service(Beside::new(Metered::new(session_service), move |it| sessions.direct(it)))
+            .add_service(Beside::new(Metered::new(transaction_service), move |request| {
+                transactions.direct(request)
+            }))
             .add_service(Metered::new(discovery_service))
             .add_service(Metered::new(security_service))
             // Health needs no identity, so it must not take memory from users. Its messages are small.
@@ -166,6 +174,7 @@ async fn watch(broker: Arc<Broker>, reporter: HealthReporter) {
             "duramen.v1.QueueService",
             "duramen.v1.SecurityService",
             "duramen.v1.SessionService",
+            "duramen.v1.TransactionService",
         ] {
             reporter.set_service_status(service, status).await;
         }

@@ -140,6 +140,15 @@ fn append(record: Record) -> AppendRequest {
     message!(AppendRequest: produce = produce(record), expected_offset = 0_u64)
 }
 
+/// Returns a producer that the coordinator has not issued.
+fn unknown_producer() -> TransactionProducer {
+    message!(TransactionProducer: transactional_id = "bank", producer_id = u64::from(u32::MAX))
+}
+
+fn add_records(record: Record) -> AddRecordsRequest {
+    message!(AddRecordsRequest: producer = unknown_producer(), produce = produce(record))
+}
+
 fn fetch() -> FetchRequest {
     let first = message!(FetchPosition: position = fetch_position::Position::First(true));
     message!(FetchRequest: topic = "orders", position = first)

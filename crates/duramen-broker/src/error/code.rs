@@ -85,6 +85,7 @@ impl BrokerError {
             Self::Transaction(TransactionError::Busy | TransactionError::Full) => {
                 ErrorCode::Overloaded
             }
+            Self::Transaction(TransactionError::Fenced) => ErrorCode::ProducerFenced,
             Self::Transaction(_) => ErrorCode::InvalidRequest,
             Self::NoReply(_) | Self::NoReplyExpected(_) => ErrorCode::NoReply,
             Self::Denied { .. } => ErrorCode::Denied,

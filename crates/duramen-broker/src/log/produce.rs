@@ -250,6 +250,15 @@ pub(crate) fn build(
     producer: Option<ProducerStamp>,
     now: Timestamp,
 ) -> Result<Bytes, BrokerError> {
+    let built = collect(records, now)?.finish(producer);
+    built.map_err(|error| BrokerError::invalid("records", error.to_string()))
+}
+
+/// Like [`build`], but leaves the batch unfinished.
+pub(crate) fn collect(
+    records: &[PlainRecord],
+    now: Timestamp,
+) -> Result<BatchBuilder, BrokerError> {
     let mut builder = BatchBuilder::new(Compression::None);
     for record in records {
         let timestamp = if record.timestamp == Timestamp::EPOCH { now } else { record.timestamp };
@@ -262,7 +271,7 @@ pub(crate) fn build(
             .append(RecordRef { key, value, timestamp }, headers)
             .map_err(|error| BrokerError::invalid("records", error.to_string()))?;
     }
-    builder.finish(producer).map_err(|error| BrokerError::invalid("records", error.to_string()))
+    Ok(builder)
 }
 
 /// Checks that the transactional batches of a request belong to a transaction that is open or may

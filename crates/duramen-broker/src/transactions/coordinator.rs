@@ -133,6 +133,28 @@ impl Transactions {
         producer_in(&reply)
     }
 
+    /// Aborts the producer's transaction, unless it has committed. Returns its verdict, and the
+    /// producer of the next one.
+    ///
+    /// # Errors
+    /// [`BrokerError`], also if this node is not the coordinator.
+    #[boxed]
+    pub async fn roll_back(
+        &self,
+        session: &Session,
+        id: &TransactionalId,
+        producer: Producer,
+    ) -> Result<(Verdict, Producer), BrokerError> {
+        let end = |verdict| self.end_transaction(session, (id.clone(), producer), verdict, true);
+        match end(Verdict::Abort).await {
+            // The epoch is over, so a commit succeeds only as the retry of an earlier one.
+            Err(BrokerError::Transaction(TransactionError::Fenced)) => {
+                Ok((Verdict::Commit, end(Verdict::Commit).await?))
+            }
+            aborted => Ok((Verdict::Abort, aborted?)),
+        }
+    }
+
     /// Returns the shard of a transactional id if this node is its coordinator.
     pub(super) async fn coordinated(
         &self,

@@ -1,10 +1,14 @@
 //! Commits the offsets of a group as part of a transaction.
 
 use duramen_boxed::boxed;
-use duramen_group::{GroupName, InstanceId, MemberId, OffsetCommit, Stage, TransactionChange};
-use duramen_types::FeatureLevel;
+use duramen_group::{
+    Advance, Committer, GroupName, InstanceId, MemberId, OffsetCommit, Stage, TransactionChange,
+};
+use duramen_transaction::Transaction;
+use duramen_types::{FeatureLevel, TopicId};
 
 use super::Transactions;
+use super::outputs::check_offsets;
 use crate::access::authorize::{Operation, Resource};
 use crate::access::session::Session;
 use crate::error::BrokerError;
@@ -25,25 +29,76 @@ impl Transactions {
         sender: (Option<&MemberId>, Option<&InstanceId>, i32),
         offsets: Vec<OffsetCommit>,
     ) -> Result<(), BrokerError> {
-        self.gate.admit(
-            session,
-            Operation::Write,
-            Resource::TransactionalId(membership.id.as_str()),
-        )?;
-        let Led { shard, term, local } =
-            self.groups.group_led(session, Operation::Read, group).await?;
-        shard.require(FeatureLevel::FIVE)?;
-        local.authorize_topics(
-            session,
-            Operation::Read,
-            offsets.iter().map(|it| it.partition.topic),
-        )?;
-        let transaction = self.join(&local, membership, shard_of(&local, group.as_str())?).await?;
+        let topics = offsets.iter().map(|it| it.partition.topic).collect();
+        let (Led { shard, term, .. }, transaction) =
+            self.join_group(session, membership, group, topics).await?;
         let committer = match sender {
             (None, None, ..0) => None,
             _ => Some(shard.committer(term, group, sender)?),
         };
         let stage = Box::new(Stage { transaction, group: group.clone(), committer, offsets });
         shard.change_transaction(TransactionChange::Stage(stage)).await.map(drop)
+    }
+
+    /// Like [`Self::stage_offsets`], for a consumer outside a group that has no members.
+    ///
+    /// # Errors
+    /// [`BrokerError`], also if this node is not the group's coordinator.
+    #[boxed]
+    pub async fn stage_standalone(
+        &self,
+        session: &Session,
+        membership: &Membership,
+        group: &GroupName,
+        offsets: Vec<OffsetCommit>,
+    ) -> Result<(), BrokerError> {
+        if offsets.is_empty() {
+            return Err(BrokerError::invalid("offsets", "must not be empty"));
+        }
+        let topics = offsets.iter().map(|it| it.partition.topic).collect();
+        let (led, transaction) = self.join_group(session, membership, group, topics).await?;
+        let committer = Some(Committer::Classic { generation: None });
+        let stage = Box::new(Stage { transaction, group: group.clone(), committer, offsets });
+        led.shard.change_transaction(TransactionChange::Stage(stage)).await.map(drop)
+    }
+
+    /// Like [`Self::stage_offsets`], for a member that names the offsets which it replaces.
+    ///
+    /// # Errors
+    /// [`BrokerError`], also if the member has lost a partition, if other offsets are committed or
+    /// staged, or if this node is not the group's coordinator.
+    #[boxed]
+    pub async fn stage_advance(
+        &self,
+        session: &Session,
+        membership: &Membership,
+        mut advance: Advance,
+    ) -> Result<(), BrokerError> {
+        advance.offsets.sort_unstable_by_key(|it| it.partition);
+        check_offsets(&advance)?;
+        let topics = advance.offsets.iter().map(|it| it.partition.topic).collect();
+        let (led, transaction) =
+            self.join_group(session, membership, &advance.group, topics).await?;
+        led.shard.require(FeatureLevel::FOURTEEN)?;
+        let change = TransactionChange::StageAdvance(Box::new(advance), transaction);
+        led.shard.change_transaction(change).await.map(drop)
+    }
+
+    /// Authorizes offsets of these topics, and lets the group's shard take part in the transaction.
+    async fn join_group(
+        &self,
+        session: &Session,
+        membership: &Membership,
+        group: &GroupName,
+        topics: Vec<TopicId>,
+    ) -> Result<(Led, Transaction), BrokerError> {
+        let id = Resource::TransactionalId(membership.id.as_str());
+        self.gate.admit(session, Operation::Write, id)?;
+        let led = self.groups.group_led(session, Operation::Read, group).await?;
+        led.shard.require(FeatureLevel::FIVE)?;
+        led.local.authorize_topics(session, Operation::Read, topics.into_iter())?;
+        let participant = shard_of(&led.local, group.as_str())?;
+        let transaction = self.join(&led.local, membership, participant).await?;
+        Ok((led, transaction))
     }
 }

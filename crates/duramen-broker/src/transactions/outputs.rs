@@ -107,7 +107,9 @@ impl Transactions {
 }
 
 /// Checks sorted offsets, and returns their first partition.
-fn check_offsets(Advance { offsets, .. }: &Advance) -> Result<TopicPartition, BrokerError> {
+pub(super) fn check_offsets(
+    Advance { offsets, .. }: &Advance,
+) -> Result<TopicPartition, BrokerError> {
     if offsets.iter().any(|it| it.to <= it.from) {
         return Err(BrokerError::invalid("offsets", "must be higher than the committed ones"));
     }
@@ -140,6 +142,10 @@ struct Commit<'a> {
 impl Commit<'_> {
     async fn run(&self, advance: Advance, outputs: Outputs) -> Result<bool, BrokerError> {
         self.end_transaction().await?;
+        // An earlier owner of a partition may have staged offsets. None can do so from now on.
+        if self.shard.state().is_contested(&advance, None) {
+            return Err(TransactionError::Busy.into());
+        }
         // The command checks this again. A repeated or fenced call should append nothing.
         if !self.shard.state().check_advance(&advance).map_err(BrokerError::Group)? {
             return Ok(false);

@@ -7,22 +7,48 @@ use bytes::Bytes;
 use duramen_boxed::boxed;
 use duramen_group::TransactionChange;
 use duramen_raft::{Proposal, RaftGroup};
-use duramen_transaction::{Reply, Step, Transaction, Verdict};
-use duramen_types::{FeatureLevel, TopicPartition};
+use duramen_record::BatchHeader;
+use duramen_transaction::{Producer, Reply, Step, Transaction, TransactionError, Verdict};
+use duramen_types::{FeatureLevel, Timestamp, TopicPartition};
 
 use super::Transactions;
 use crate::access::authorize::{Operation, Resource};
 use crate::access::serving_node::ServingNode;
-use crate::access::session::Session;
+use crate::access::session::{SelfMetered, Session};
 use crate::error::BrokerError;
-use crate::forward::values::{Membership, TransactionCall};
+use crate::forward::values::{Membership, Produced, TransactionCall};
 use crate::groups::shard::Shard;
 use crate::limits;
 use crate::log::fetch::PartitionName;
-use crate::log::produce::{Joined, NewBatches, Source};
+use crate::log::produce::{Joined, NewBatches, ProducePayload, ProduceRequest, Source, collect};
 use crate::pace::Pace;
 
 impl Transactions {
+    /// Appends records of a producer's transaction to a partition that this node leads.
+    ///
+    /// # Errors
+    /// [`BrokerError`], also if the batches are not transactional ones of this producer.
+    #[boxed]
+    pub async fn add_records(
+        &self,
+        session: &SelfMetered,
+        membership: &Membership,
+        mut request: ProduceRequest,
+    ) -> Result<Produced, BrokerError> {
+        let local = self.gate.admit_user(session)?;
+        let now = local.host.time().now();
+        request.payload = ProducePayload::Batches(own_batches(request.payload, membership, now)?);
+        local.metadata().wait_for(request.metadata_index).await?;
+        let name = PartitionName {
+            topic: request.topic.clone(),
+            topic_id: request.topic_id,
+            partition: request.partition,
+            metadata_index: request.metadata_index,
+        };
+        request.transaction = Some(self.join_transaction(session, membership, &name).await?);
+        self.log.produce(session, request).await
+    }
+
     /// Lets a partition that this node leads take part in a producer's transaction. It begins there
     /// with its first batches.
     ///
@@ -87,6 +113,29 @@ impl Transactions {
             _ => Err(BrokerError::UnexpectedAnswer),
         }
     }
+}
+
+/// Returns a payload as batches of the producer's transaction. Others would be visible at once.
+fn own_batches(
+    payload: ProducePayload,
+    membership: &Membership,
+    now: Timestamp,
+) -> Result<Bytes, BrokerError> {
+    let batches = match payload {
+        ProducePayload::Batches(batches) => batches,
+        ProducePayload::Records { records, producer } => {
+            let stamp = producer.ok_or(TransactionError::UnknownId)?;
+            let built = collect(&records, now)?.finish_transactional(stamp);
+            built.map_err(|error| BrokerError::invalid("records", error.to_string()))?
+        }
+    };
+    // The append checks that all further batches are like the first.
+    let header = BatchHeader::parse(&batches).map_err(BrokerError::Batch)?;
+    let producer = header.producer.map(|stamp| Producer { id: stamp.id, epoch: stamp.epoch });
+    if !header.attributes.is_transactional() || producer != Some(membership.producer) {
+        return Err(BrokerError::invalid("batches", "must be transactional ones of the producer"));
+    }
+    Ok(batches)
 }
 
 /// Stores a verdict in a partition or shard that this node leads. A full disk does not prevent this,

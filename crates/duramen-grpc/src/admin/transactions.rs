@@ -2,9 +2,8 @@
 
 use duramen_broker::{Broker, BrokerError, ListedTransaction, Session};
 use duramen_proto::v1;
-use duramen_transaction::TransactionalId;
 
-use crate::translate;
+use crate::transaction::transactional_id;
 
 pub(super) fn response(listed: Vec<ListedTransaction>) -> v1::ListTransactionsResponse {
     let transactions = listed.into_iter().map(|it| v1::Transaction {
@@ -25,8 +24,7 @@ pub(super) async fn abort(
     session: &Session,
     request: &v1::AbortTransactionRequest,
 ) -> Result<v1::AbortTransactionResponse, BrokerError> {
-    let id = TransactionalId::new(&request.transactional_id);
-    let id = id.ok_or_else(|| translate::invalid("transactional_id", "is empty or invalid"))?;
+    let id = transactional_id(&request.transactional_id)?;
     broker.transactions().abort_transaction(session, &id, request.number).await?;
     Ok(v1::AbortTransactionResponse {})
 }

@@ -31,6 +31,8 @@ pub(super) enum Kind {
     Large,
     /// Has records. Only the client repeats it, because it must know of every attempt.
     Append,
+    /// Starts or ends transactions. Only the client repeats it, because it must know of every attempt.
+    Coordinating,
     Offsets,
     Groups,
 }
@@ -49,13 +51,24 @@ impl Kind {
             | "GroupService/ResetOffsets"
             | "GroupService/DeleteOffsets"
             | "GroupService/DeleteGroup"
-            | "GroupService/RemoveMember" => Self::Changing,
-            "BackupService/RestorePartition" | "GroupService/CommitWithOutputs" => Self::Large,
+            | "GroupService/RemoveMember"
+            | "TransactionService/AddOffsets" => Self::Changing,
+            "BackupService/RestorePartition"
+            | "GroupService/CommitWithOutputs"
+            | "TransactionService/AddRecords" => Self::Large,
+            "TransactionService/InitTransactions"
+            | "TransactionService/CommitTransaction"
+            | "TransactionService/RollBackTransaction" => Self::Coordinating,
             "LogService/Append" => Self::Append,
             "LogService/ListOffsets" => Self::Offsets,
             "GroupService/ListGroups" => Self::Groups,
             _ => return None,
         })
+    }
+
+    /// Whether the node passes the call on even for a client that finds leaders itself.
+    pub(super) fn is_always_routed(self) -> bool {
+        matches!(self, Self::Groups | Self::Coordinating)
     }
 }
 
@@ -116,7 +129,9 @@ impl Unary<'_> {
                 }
                 ErrorCode::NotLeader | ErrorCode::Unavailable => {}
                 ErrorCode::ShuttingDown if leader.is_some() => {}
-                ErrorCode::UnknownOutcome if !matches!(kind, Kind::Changing | Kind::Append) => {
+                ErrorCode::UnknownOutcome
+                    if !matches!(kind, Kind::Changing | Kind::Append | Kind::Coordinating) =>
+                {
                     lost = Some(failed.clone());
                 }
                 // These claim that the call had no effect, which a lost attempt may have had.

@@ -7,8 +7,8 @@ use duramen_broker::{
     MemberDescription, Session,
 };
 use duramen_group::{
-    CommittedOffset, GroupName, InstanceId, Join, MemberEpoch, MemberId, OffsetCommit, Phase,
-    Reason, Refusal, Subscription,
+    AdvancedOffset, CommittedOffset, GroupName, InstanceId, Join, MemberEpoch, MemberId,
+    OffsetCommit, Phase, Reason, Refusal, Subscription,
 };
 use duramen_proto::v1;
 use duramen_types::{Offset, PartitionId, Term, Timestamp, TopicId, TopicPartition};
@@ -24,7 +24,7 @@ pub(crate) fn group_name(text: &str) -> Result<GroupName, BrokerError> {
     GroupName::new(text).ok_or_else(|| invalid("group", NAME_RULE))
 }
 
-pub(super) fn member_id(text: &str) -> Result<MemberId, BrokerError> {
+pub(crate) fn member_id(text: &str) -> Result<MemberId, BrokerError> {
     MemberId::new(text).ok_or_else(|| invalid("member_id", NAME_RULE))
 }
 
@@ -85,7 +85,7 @@ pub(super) fn partition_to_wire(
     }
 }
 
-pub(super) fn commits(
+pub(crate) fn commits(
     broker: &Broker,
     session: &Session,
     wire: Vec<v1::OffsetCommit>,
@@ -95,7 +95,7 @@ pub(super) fn commits(
         return Err(invalid("offsets", &format!("can contain at most {max}")));
     }
     let commit = |wire: v1::OffsetCommit| {
-        let partition = wire.partition.ok_or_else(|| invalid("partition", "set"))?;
+        let partition = wire.partition.ok_or_else(|| invalid("partition", "must be set"))?;
         Ok(OffsetCommit {
             partition: partition_from_wire(broker, session, &partition)?,
             offset: Offset::new(wire.offset),
@@ -104,6 +104,28 @@ pub(super) fn commits(
         })
     };
     wire.into_iter().map(commit).collect()
+}
+
+pub(crate) fn advanced_offsets(
+    broker: &Broker,
+    session: &Session,
+    wire: Vec<v1::AdvancedOffset>,
+) -> Result<Vec<AdvancedOffset>, BrokerError> {
+    let max = duramen_broker::limits::COMMIT_OFFSETS_MAX;
+    if wire.len() > max {
+        return Err(invalid("offsets", &format!("can contain at most {max}")));
+    }
+    let offset = |wire: v1::AdvancedOffset| {
+        let partition = wire.partition.ok_or_else(|| invalid("partition", "must be set"))?;
+        Ok(AdvancedOffset {
+            partition: partition_from_wire(broker, session, &partition)?,
+            since: MemberEpoch::new(wire.since),
+            from: Offset::new(wire.from_offset),
+            to: Offset::new(wire.to_offset),
+            leader_epoch: (wire.leader_epoch != 0).then(|| Term::new(wire.leader_epoch)),
+        })
+    };
+    wire.into_iter().map(offset).collect()
 }
 
 pub(super) fn refused(

@@ -2429,8 +2429,8 @@ pub mod log_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// In this service, the high watermark stops at the oldest open transaction of a Kafka client. Aborted
-    /// records and the markers of transactions have offsets, but are not returned.
+    /// In this service, the high watermark stops at the oldest open transaction. Aborted records and the
+    /// markers of transactions have offsets, but are not returned.
     #[derive(Debug, Clone)]
     pub struct LogServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -6115,6 +6115,312 @@ pub mod session_service_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.SessionService", "ListSessions"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+    }
+}
+/// Identifies a producer and its current transaction. Pass it on unchanged.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TransactionProducer {
+    #[prost(string, tag = "1")]
+    pub transactional_id: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub producer_id: u64,
+    #[prost(uint32, tag = "3")]
+    pub producer_epoch: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InitTransactionsRequest {
+    /// The name that a producer keeps across restarts: 1 to 512 bytes, without control characters.
+    #[prost(string, tag = "1")]
+    pub transactional_id: ::prost::alloc::string::String,
+    /// The cluster aborts a transaction that is open for longer: at most 3,600,000; 0 means 60,000.
+    #[prost(uint32, tag = "2")]
+    pub timeout_ms: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InitTransactionsResponse {
+    #[prost(message, optional, tag = "1")]
+    pub producer: ::core::option::Option<TransactionProducer>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AddRecordsRequest {
+    #[prost(message, optional, tag = "1")]
+    pub producer: ::core::option::Option<TransactionProducer>,
+    /// `base_sequence` is the number of records that this transaction has added to the partition before.
+    /// `producer_id`, `producer_epoch` and `correlation_id` are ignored. Batches must be transactional
+    /// ones of this producer.
+    #[prost(message, optional, tag = "2")]
+    pub produce: ::core::option::Option<ProduceRequest>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AddRecordsResponse {
+    #[prost(message, optional, tag = "1")]
+    pub ack: ::core::option::Option<ProduceAck>,
+}
+/// Has either `offsets`, or `member_id` and `processed`; at most 10,000 partitions.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AddOffsetsRequest {
+    #[prost(message, optional, tag = "1")]
+    pub producer: ::core::option::Option<TransactionProducer>,
+    #[prost(string, tag = "2")]
+    pub group: ::prost::alloc::string::String,
+    /// For a consumer outside the group. Only allowed while the group has no members.
+    #[prost(message, repeated, tag = "3")]
+    pub offsets: ::prost::alloc::vec::Vec<OffsetCommit>,
+    #[prost(string, tag = "4")]
+    pub member_id: ::prost::alloc::string::String,
+    /// As in CommitWithOutputs, and with its errors. The call fails with OVERLOADED while another
+    /// transaction has offsets of these partitions.
+    #[prost(message, repeated, tag = "5")]
+    pub processed: ::prost::alloc::vec::Vec<AdvancedOffset>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AddOffsetsResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CommitTransactionRequest {
+    #[prost(message, optional, tag = "1")]
+    pub producer: ::core::option::Option<TransactionProducer>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CommitTransactionResponse {
+    #[prost(message, optional, tag = "1")]
+    pub next: ::core::option::Option<TransactionProducer>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RollBackTransactionRequest {
+    #[prost(message, optional, tag = "1")]
+    pub producer: ::core::option::Option<TransactionProducer>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RollBackTransactionResponse {
+    #[prost(message, optional, tag = "1")]
+    pub next: ::core::option::Option<TransactionProducer>,
+    /// An earlier CommitTransaction has succeeded, so the transaction has taken effect.
+    #[prost(bool, tag = "2")]
+    pub committed: bool,
+}
+/// Generated client implementations.
+pub mod transaction_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Needs feature level 14. A transaction begins with its first AddRecords or AddOffsets, and ends with
+    /// CommitTransaction or RollBackTransaction. Both return the producer for the next transaction, so a
+    /// delayed call cannot become a part of that one.
+    ///
+    /// Every call can be repeated unchanged after a timeout or a temporary error. After any other error,
+    /// or if you give up, roll back.
+    #[derive(Debug, Clone)]
+    pub struct TransactionServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> TransactionServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> TransactionServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            TransactionServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns a new producer for a transactional id. The previous one is fenced, and its transaction
+        /// has ended in all partitions and groups.
+        pub async fn init_transactions(
+            &mut self,
+            request: impl tonic::IntoRequest<super::InitTransactionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::InitTransactionsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::AnyCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.TransactionService/InitTransactions",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("duramen.v1.TransactionService", "InitTransactions"),
+                );
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Like Produce. Readers see the records only after the commit, and wait for it until then.
+        pub async fn add_records(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AddRecordsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AddRecordsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::AnyCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.TransactionService/AddRecords",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.TransactionService", "AddRecords"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Stores offsets of a group that take effect with the commit.
+        pub async fn add_offsets(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AddOffsetsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AddOffsetsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::AnyCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.TransactionService/AddOffsets",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.TransactionService", "AddOffsets"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Commits what was added. Call it only after at least one Add call, and after all have succeeded.
+        /// After PRODUCER_FENCED, roll back to learn the outcome.
+        pub async fn commit_transaction(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CommitTransactionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CommitTransactionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::AnyCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.TransactionService/CommitTransaction",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("duramen.v1.TransactionService", "CommitTransaction"),
+                );
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Aborts the transaction, unless it has committed. This also succeeds after its timeout.
+        /// PRODUCER_FENCED means that a newer producer has the id, or that it was unused for a week.
+        pub async fn roll_back_transaction(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RollBackTransactionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RollBackTransactionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::AnyCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.TransactionService/RollBackTransaction",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "duramen.v1.TransactionService",
+                        "RollBackTransaction",
+                    ),
+                );
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }

@@ -20,9 +20,16 @@ async fn sessions_and_strict_leases_are_refused_below_feature_level_twelve() {
 }
 
 #[tokio::test]
-async fn conditional_append_is_refused_below_feature_level_fourteen() {
+async fn conditional_appends_and_transactions_are_refused_below_feature_level_fourteen() {
     let node = GrpcNode::on(Node::at_level(Mode::Enforce, FeatureLevel::THIRTEEN).await).await;
-    let result = node.admin.call::<()>("Log/Append", append(record(1))).await;
-    let error = typed(&result.unwrap_err());
-    assert!(error.message.contains("needs feature level 14"), "{error:?}");
+    let init = message!(InitTransactionsRequest: transactional_id = "bank");
+    let results = [
+        node.admin.call::<()>("Log/Append", append(record(1))).await,
+        node.admin.call("Transaction/InitTransactions", init).await,
+        node.admin.call("Transaction/AddRecords", add_records(record(1))).await,
+    ];
+    for result in results {
+        let error = typed(&result.unwrap_err());
+        assert!(error.message.contains("needs feature level 14"), "{error:?}");
+    }
 }

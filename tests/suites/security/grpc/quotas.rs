@@ -60,6 +60,14 @@ async fn conditional_append_counts_as_produced_bytes() {
 }
 
 #[tokio::test]
+async fn records_of_a_transaction_count_as_produced_bytes() {
+    let node = start(message!(Quota: produce_bytes = 10_u64)).await;
+    let send = || node.ada.code("Transaction/AddRecords", add_records(record(1_000)));
+    assert_ne!(send().await, Code::ResourceExhausted);
+    assert_eq!(send().await, Code::ResourceExhausted);
+}
+
+#[tokio::test]
 async fn throttled_receive_leaves_its_messages_to_other_workers() {
     let node = start(message!(Quota: fetch_bytes = 10_u64)).await;
     assert_eq!(admitted(&node.admin, "Log/Produce", produce(record(1_000))).await, 20);

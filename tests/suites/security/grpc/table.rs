@@ -9,6 +9,7 @@ use crate::wire::full_path;
 
 const NEW_TOPIC: Resource = (ResourceKind::Topic, "new");
 const NEW_QUEUE: Resource = (ResourceKind::Queue, "new");
+const BANK: Resource = (ResourceKind::TransactionalId, "bank");
 
 type Sent = LocalBoxFuture<'static, Result<(), Status>>;
 
@@ -226,6 +227,23 @@ fn groups() -> Vec<Row> {
     ]
 }
 
+fn transactions() -> Vec<Row> {
+    let offsets = message!(AddOffsetsRequest:
+        producer = unknown_producer(), group = "billing", offsets = commit().offsets);
+    let commit = message!(CommitTransactionRequest: producer = unknown_producer());
+    let roll_back = message!(RollBackTransactionRequest: producer = unknown_producer());
+    let init = message!(InitTransactionsRequest: transactional_id = "bank");
+    let fenced = [
+        row("Transaction/AddRecords", &[(Write, BANK), (Write, TOPIC)], add_records(record(1))),
+        row("Transaction/AddOffsets", &[(Write, BANK), (Read, GROUP), (Read, TOPIC)], offsets),
+        row("Transaction/CommitTransaction", &[(Write, BANK)], commit),
+        row("Transaction/RollBackTransaction", &[(Write, BANK)], roll_back),
+    ];
+    let mut rows = vec![row("Transaction/InitTransactions", &[(Write, BANK)], init)];
+    rows.extend(fenced.map(|row| row.failing(Code::FailedPrecondition)));
+    rows
+}
+
 fn messages() -> Vec<Row> {
     let id = message!(MessageId: topic = "orders");
     vec![
@@ -388,6 +406,7 @@ fn rows() -> impl Iterator<Item = Row> {
     [backups(), topics(), partitions(), groups(), messages(), sessions(), queues(), security()]
         .into_iter()
         .flatten()
+        .chain(transactions())
 }
 
 /// Returns all permissions on the same resource that do not include this one.
