@@ -322,6 +322,16 @@ def test_security_and_the_variables_of_the_command(cluster, tmp_path):
         secured.stop()
 
 
+def test_user_in_the_variables_is_ignored_without_a_password(cluster, monkeypatch):
+    monkeypatch.setenv("DURAMEN_SERVERS", cluster.grpc)
+    monkeypatch.setenv("DURAMEN_USER", "shop")
+    assert duramen.connect().admin.describe_cluster().nodes
+    with pytest.raises(duramen.InvalidError, match="needs a password"):
+        duramen.connect(user="shop")
+    with pytest.raises(FileNotFoundError, match="could not read missing"):
+        duramen.connect(password_file="missing")
+
+
 def test_serializers_return_what_they_got(cluster, client, name):
     from duramen.serializers import Avro, Json, JsonSchema, Protobuf
 

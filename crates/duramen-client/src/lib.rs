@@ -49,6 +49,7 @@ pub mod fuzz;
 mod group;
 mod handler;
 mod limits;
+mod login;
 mod metadata;
 mod monitor;
 mod offset_metadata;
@@ -109,6 +110,7 @@ pub use group::{
     Ticket,
 };
 pub use handler::HandlerError;
+pub use login::{LoginError, LoginOptions, LoginSecret};
 pub use monitor::{ClientMetrics, ConnectionEvent, ConnectionEvents};
 pub use options::{ClientOptions, PartitionOffsets, RecordHeader, Start};
 pub use producer::{

@@ -48,9 +48,6 @@ pub(crate) const LAST_NOTE_WAIT: Duration = Duration::from_millis(100);
 /// Size of a file with a password, a token or certificates. A system's CAs take about 200 KiB.
 pub(crate) const SECRET_FILE_BYTES_MAX: usize = 4 << 20;
 
-/// A client in use reads such a file again after this time.
-pub(crate) const SECRET_FILE_INTERVAL: Duration = Duration::from_millis(250);
-
 /// The examples per finding, so that a report fits on a screen.
 pub const DOCTOR_EXAMPLES: usize = 5;
 

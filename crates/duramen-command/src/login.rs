@@ -1,9 +1,9 @@
 //! The certificates and credentials of client commands.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::Args;
-use duramen_client::{ClientError, Credentials, Pem, TlsOptions};
+use duramen_client::{Credentials, LoginError, LoginOptions, LoginSecret, TlsOptions};
 
 use crate::error::CliError;
 use crate::secret_file;
@@ -55,82 +55,34 @@ pub struct Login {
     pub credentials: Option<Credentials>,
 }
 
-/// Where a password or a token is.
-enum Source {
-    File(PathBuf),
-    Value(String),
-}
-
 impl LoginArgs {
-    /// Adds the environment's variables to the flags, and reads the files. A flag for one kind of
-    /// identity overrides the variables of the other kinds.
+    /// Adds the environment's variables to the flags, and reads the files.
     pub fn load(self, variable: impl Fn(&str) -> Option<String>) -> Result<Login, CliError> {
-        let variable = |name: &str| variable(name).filter(|value| !value.is_empty());
-        let path = |flag: Option<PathBuf>, name: &str| flag.or(variable(name).map(PathBuf::from));
-        let source = |flag: Option<PathBuf>, name: &str| {
-            let value = variable(name).filter(|_| flag.is_none()).map(Source::Value);
-            value.or(path(flag, &format!("{name}_FILE")).map(Source::File))
-        };
-        let by_password = self.user.is_some() || self.password_file.is_some();
-        let by_token = self.token_file.is_some();
-        let by_any = !by_password && !by_token && self.tls_cert.is_none();
-        let credentials = credentials(
-            self.user.or(variable("DURAMEN_USER")).filter(|_| by_password || by_any),
-            source(self.password_file, "DURAMEN_PASSWORD").filter(|_| by_password || by_any),
-            source(self.token_file, "DURAMEN_TOKEN").filter(|_| by_token || by_any),
-        )?;
-        let chain = path(self.tls_cert, "DURAMEN_TLS_CERT");
-        let identity = match (chain, path(self.tls_key, "DURAMEN_TLS_KEY")) {
-            (Some(chain), Some(key)) => Some((pem(&chain)?, pem(&key)?)),
-            (None, None) => None,
-            _ => return usage("use --tls-cert and --tls-key together"),
-        };
-        let ca = path(self.tls_ca, "DURAMEN_TLS_CA").as_deref().map(pem).transpose()?;
-        let is_requested = match variable("DURAMEN_TLS").as_deref() {
-            None | Some("false" | "0") => self.tls,
-            Some("true" | "1") => true,
-            Some(_) => return usage("DURAMEN_TLS must be true or false"),
-        };
-        let is_on = is_requested || ca.is_some() || identity.is_some() || credentials.is_some();
-        Ok(Login { tls: is_on.then_some(TlsOptions { ca, identity }), credentials })
+        let mut options = LoginOptions::default();
+        options.tls = self.tls.then_some(true);
+        options.tls_ca = self.tls_ca;
+        options.tls_cert = self.tls_cert;
+        options.tls_key = self.tls_key;
+        options.user = self.user;
+        options.password = self.password_file.map(LoginSecret::File);
+        options.token = self.token_file.map(LoginSecret::File);
+        let options = options.or_variables(variable).map_err(explain)?;
+        let (tls, credentials) = options.load_with(secret_file::contents).map_err(explain)?;
+        Ok(Login { tls, credentials })
     }
 }
 
-fn credentials(
-    user: Option<String>,
-    password: Option<Source>,
-    token: Option<Source>,
-) -> Result<Option<Credentials>, CliError> {
-    match (user, password, token) {
-        (None, None, None) => Ok(None),
-        (None, None, Some(token)) => token.load(Credentials::token).map(Some),
-        (Some(user), Some(password), None) => {
-            password.load(move |password| Credentials::password(&user, password)).map(Some)
-        }
-        (Some(_), None, None) => usage("--user needs --password-file or DURAMEN_PASSWORD"),
-        (None, Some(_), None) => usage("a password needs --user or DURAMEN_USER"),
-        (.., Some(_)) => usage("use a user with a password, or a token; check also DURAMEN_*"),
+/// Converts an error into one that names the flags.
+fn explain(error: LoginError) -> CliError {
+    let usage = |text: &str| CliError::Usage(text.to_owned());
+    match error {
+        LoginError::NoPassword => usage("--user needs --password-file or DURAMEN_PASSWORD"),
+        LoginError::NoUser => usage("a password needs --user or DURAMEN_USER"),
+        LoginError::IncompleteCertificate => usage("use --tls-cert and --tls-key together"),
+        LoginError::File { path, source } => CliError::file("read", path)(source),
+        LoginError::Credentials(error) => error.into(),
+        error => usage(&error.to_string()),
     }
-}
-
-impl Source {
-    fn load(
-        self,
-        parse: impl Fn(&str) -> Result<Credentials, ClientError> + Send + Sync + 'static,
-    ) -> Result<Credentials, CliError> {
-        match self {
-            Self::Value(value) => Ok(parse(&value)?),
-            Self::File(path) => secret_file::follow(path, parse).map(Credentials::provider),
-        }
-    }
-}
-
-fn pem(path: &Path) -> Result<Pem, CliError> {
-    secret_file::follow(path.to_owned(), |text| Ok(format!("{text}\n").into())).map(Pem::provider)
-}
-
-fn usage<T>(text: &str) -> Result<T, CliError> {
-    Err(CliError::Usage(text.to_owned()))
 }
 
 #[cfg(test)]
@@ -141,12 +93,21 @@ mod tests {
         args.load(|name| variables.iter().find(|it| it.0 == name).map(|it| it.1.to_owned()))
     }
 
-    #[test]
-    fn credentials_imply_tls() {
-        for (token, is_on) in [("", false), ("key", true)] {
-            let variables = [("DURAMEN_TOKEN", token), ("DURAMEN_TLS", "false")];
-            let login = load(LoginArgs::default(), &variables).unwrap();
-            assert_eq!((login.tls.is_some(), login.credentials.is_some()), (is_on, is_on));
+    #[tokio::test(start_paused = true)]
+    async fn changed_file_is_read_again_unless_it_is_empty() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, " old \r\n").unwrap();
+        let mut options = LoginOptions::default();
+        options.user = Some("a".into());
+        options.password = Some(LoginSecret::File(file.path().to_owned()));
+        let credentials = options.load().unwrap().1.unwrap();
+        for (written, expected) in [("", " old "), ("new\n", "new")] {
+            std::fs::write(&file, written).unwrap();
+            tokio::time::advance(std::time::Duration::from_secs(1)).await;
+            assert_eq!(
+                credentials.header(),
+                Credentials::password("a", expected).unwrap().header()
+            );
         }
     }
 
