@@ -31,6 +31,7 @@ COUNTERPARTS = {
 RENAMED = {
     "Admin.ensure_topic": "Admin.create_topic(exist_ok",
     "Admin.resolve_offsets": "Client.replay(since",
+    "Admin.select_offsets": "Client.replay(since",
     "Client.connect": "connect",
     "Client.cluster_id": "Cluster.id",
     "Client.set_rack": "connect(rack",

@@ -325,6 +325,14 @@ def test_impossible_range_is_an_error(client, name):
     assert places(client.replay(name, since=18, until=2**62)) == [(0, 18), (0, 19)]
 
 
+def test_deleted_start_is_an_error_unless_the_range_is_empty(client, name):
+    fill(client, name, 20)
+    client.admin.delete_records(name, 0, 15)
+    with pytest.raises(duramen.OffsetOutOfRangeError, match="starts at 15 and ends at 20"):
+        client.replay(name, since=14)
+    assert places(client.replay(name, since=3, until=3)) == places(client.replay(name, until=3)) == []
+
+
 def test_replay_and_copy_take_offsets_for_each_partition(client, name):
     fill(client, name, 20, 5, 9)
     bounds = {"since": {0: 17, 1: 1}, "until": {1: 3}}

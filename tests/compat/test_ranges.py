@@ -9,6 +9,7 @@ from secured import HOST, HTTP, Servers
 
 REPLAYS = ["replay orders", "group replay billing orders"]
 VALID = "orders has offsets from 0 to before 20 in partition 0"
+ENDS_AT_20 = "of orders-0 is out of range: the partition starts at 0 and ends at 20"
 
 
 @pytest.fixture(scope="module")
@@ -33,22 +34,27 @@ def values(node: Servers, line: str) -> list[str]:
 def test_impossible_range_names_the_valid_one(node: Servers, command: str) -> None:
     for options, code, valid in [
         ("--from-offset 10 --to-offset 5", 2, VALID),
-        ("-p 0 --from-offset 999", 1, VALID),
-        ("--from-offset 21", 1, f"{VALID}, from 0 to before 5 in partition 1"),
-        ("--from-offset 0:6,1:6", 1, "from 0 to before 5 in partition 1"),
-        ("-p 0 --from-offset 1:0", 2, VALID),
-        ("--to-offset 2:1", 2, VALID),
+        ("-p 0 --from-offset 999", 1, ENDS_AT_20),
+        ("--from-offset 21", 1, ENDS_AT_20),
+        ("--from-offset 0:6,1:6", 1, "of orders-1 is out of range: the partition starts at 0 and ends at 5"),
+        ("-p 0 --from-offset 1:0", 2, f"{VALID}, from 0 to before 5 in partition 1"),
+        ("--to-offset 2:1", 1, "no partition 2"),
     ]:
         assert valid in node.run(f"{command} {options}", "", code=code)
     assert values(node, "consume untouched") == []
     assert not (node.home / "state").exists()
 
 
+def test_error_lists_a_limited_number_of_partitions(node: Servers) -> None:
+    node.run("topic create wide --partitions 10", "")
+    assert node.run("replay wide --from-offset 2 --to-offset 1", "", code=2).endswith("partition 7, and `duramen topic describe` shows 2 more")
+
+
 def test_deleted_range_names_the_valid_one(node: Servers) -> None:
     for line in ["replay trimmed --to-offset 10", "group replay billing trimmed --to-offset 10", "replay trimmed --from-offset 14"]:
         assert "from 15 to before 20" in node.run(line, "", code=1)
     assert len(values(node, "group replay billing trimmed --from-offset 0")) == 5
-    assert "warning: offset 0 is out of range" in node.printed
+    assert "warning: offset 0 of trimmed-0 is out of range" in node.printed
 
 
 @pytest.mark.parametrize("command", [*REPLAYS, "consume orders"])
@@ -58,7 +64,7 @@ def test_start_needs_only_one_partition_and_may_be_its_end(node: Servers, comman
 
 
 def test_reads_reject_a_start_that_no_partition_has(node: Servers) -> None:
-    assert VALID in node.run("consume orders --offset 21", "", code=1)
+    assert ENDS_AT_20 in node.run("consume orders --offset 21", "", code=1)
     api = Api(f"{HOST}:{node.port(1, HTTP)}")
     assert api.error("GET", "/v1/topics/orders/records", offset=21) == (404, "OFFSET_OUT_OF_RANGE")
     assert api.read("orders", offset=20)[0] == []
@@ -69,6 +75,14 @@ def test_each_partition_has_its_own_offsets(node: Servers, command: str) -> None
     assert values(node, f"{command} --from-offset 0:10,1:3 --to-offset 0:12") == ["0/10", "0/11", "1/3", "1/4"]
     assert values(node, f"{command} --from-offset 19,1:4") == ["0/19", "1/4"]
     assert values(node, f"{command} --from-offset 0:19 --to-offset 1:1") == ["0/19", "1/0"]
+
+
+@pytest.mark.parametrize("command", REPLAYS)
+def test_only_the_named_partitions_are_read(node: Servers, command: str) -> None:
+    assert values(node, f"{command} --from-offset 0:19") == ["0/19"]
+    assert values(node, f"{command} --from-offset 1 --to-offset 1:2") == ["1/1"]
+    assert values(node, f"{command} --from-offset 1:4 --to-offset 1,1:5") == ["0/0", "1/4"]
+    assert values(node, f"{command} -p 0 -p 1 --from-offset 0:20") == [f"1/{it}" for it in range(5)]
 
 
 def test_copy_resumes_only_with_its_own_offsets(node: Servers) -> None:

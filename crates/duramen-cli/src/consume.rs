@@ -9,15 +9,14 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use duramen_client::{
-    Admin, ClientError, Consumer, ConsumerBatch, ConsumerOptions, End, Offset, PartitionId, Start,
-    Timestamp,
+    Admin, ClientError, Consumer, ConsumerBatch, ConsumerOptions, End, Offset, OffsetLimit,
+    OffsetSelection, PartitionId, Start, Timestamp,
 };
 use duramen_command::connect::ClientArgs;
 use duramen_command::context::Context;
 use duramen_command::error::CliError;
 use duramen_command::http_client::HttpArgs;
 use duramen_command::limits::OUTPUT_BYTES;
-use duramen_command::offsets::{Offsets, Stored};
 use duramen_command::registry::Registry;
 use duramen_command::render::{RenderArgs, Shown};
 use duramen_command::signals::Signals;
@@ -232,8 +231,8 @@ impl ConsumeArgs {
         let asked = named.map(|id| (id, Start::Last(0))).collect();
         let found = admin.list_offsets(topic, &asked).await?;
         if self.partition.is_empty() {
-            let from = Offsets::all(Some(offset.get()));
-            Stored::new(topic, &found).check_range(&from, &Offsets::default())?;
+            let from = OffsetLimit::all(offset);
+            admin.select_offsets(topic, &OffsetSelection { from, ..Default::default() }).await?;
         }
         let mut starts = BTreeMap::new();
         for (partition, known) in found {

@@ -72,6 +72,7 @@ pub use admin::groups::{
     GroupOffset, GroupPartition, GroupPhase, GroupReason, GroupSubscription, ListedGroup,
     NamedPartition, RefusedPartition, ResetPlan, ResetScope, ResetStep, ResetTo, SkipReason,
 };
+pub use admin::ranges::{OffsetLimit, OffsetSelection, SelectedOffsets};
 pub use admin::security::{NewKey, SecurityAdmin};
 pub use admin::transactions::TransactionDescription;
 pub use admin::{

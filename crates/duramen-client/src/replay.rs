@@ -14,7 +14,7 @@ use duramen_types::{Offset, PartitionId, TopicId};
 use tokio::time::Instant;
 
 use crate::admin::groups::{GroupAdmin, GroupOffset, NamedPartition};
-use crate::admin::ranges::{Wanted, out_of_range};
+use crate::admin::ranges::{OffsetLimit, OffsetSelection, Wanted};
 use crate::cluster::{Cluster, PinnedTopic};
 use crate::offset_metadata::{field, format_times, parse_times};
 use crate::{
@@ -230,7 +230,7 @@ impl ReplayJob {
 
 /// Returns the offsets to replay of partitions that no earlier run has planned.
 async fn plan(
-    cluster: &Cluster,
+    cluster: &Arc<Cluster>,
     topic: &PinnedTopic,
     partitions: &[PartitionId],
     options: &ReplayOptions,
@@ -245,10 +245,13 @@ async fn plan(
     // A resumed replay plans only new partitions, which may well be shorter.
     if saved_times.is_none()
         && let Start::Offset(offset) = from
-        && let Some((id, longest)) = starts.iter().max_by_key(|(_, found)| found.high_watermark)
-        && offset > longest.high_watermark
     {
-        return Err(out_of_range(&topic.name, *id, offset, longest));
+        let selection = OffsetSelection {
+            partitions: partitions.to_vec(),
+            from: OffsetLimit::all(offset),
+            to: OffsetLimit::default(),
+        };
+        Admin::new(Arc::clone(cluster)).select_offsets(&topic.name, &selection).await?;
     }
     let mut ranges = BTreeMap::new();
     for (id, from) in starts {

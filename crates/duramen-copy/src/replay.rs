@@ -9,16 +9,15 @@ use std::path::PathBuf;
 
 use clap::Args;
 use duramen_client::transfer::Source;
-use duramen_client::{Client, ClientError, TopicDescription};
+use duramen_client::{Client, ClientError, Offset, OffsetLimit, TopicDescription};
 use duramen_command::connect::ClientArgs;
 use duramen_command::context::Context;
 use duramen_command::error::CliError;
 use duramen_command::filter::RecordFilter;
 use duramen_command::limits::OUTPUT_BYTES;
-use duramen_command::offsets::Offsets;
 use duramen_command::render::{RenderArgs, Renderer, Shown};
 use duramen_command::signals::Signals;
-use duramen_command::{output, values};
+use duramen_command::{offsets, output, values};
 use duramen_report::shell::duramen;
 use duramen_types::plural;
 
@@ -51,12 +50,12 @@ pub struct ReplayArgs {
     /// Read only this partition; can be repeated
     #[arg(long, short)]
     partition: Vec<u32>,
-    /// Start at this offset in each partition, or at one for each, as in 0:10,2:35
-    #[arg(long, alias = "offset", value_name = "N|P:N,...", value_parser = Offsets::parse)]
-    from_offset: Option<Offsets>,
+    /// Start at this offset in each partition, or read the named ones, as in 0:10,2:35
+    #[arg(long, alias = "offset", value_name = "N|P:N,...", value_parser = offsets::parse)]
+    from_offset: Option<OffsetLimit>,
     /// Stop before this offset in each partition, or before one for each
-    #[arg(long, value_name = "N|P:N,...", value_parser = Offsets::parse)]
-    to_offset: Option<Offsets>,
+    #[arg(long, value_name = "N|P:N,...", value_parser = offsets::parse)]
+    to_offset: Option<OffsetLimit>,
     /// Read only records with this timestamp or a later one
     #[arg(long, value_name = "TIME")]
     since: Option<String>,
@@ -167,10 +166,10 @@ impl ReplayArgs {
         let to = self.to_offset.clone().unwrap_or_default();
         Selection {
             partitions: self.partition.clone(),
-            from_offset: from.others,
-            to_offset: to.others,
-            from_offsets: from.named,
-            to_offsets: to.named,
+            from_offset: from.others.map(Offset::get),
+            to_offset: to.others.map(Offset::get),
+            from_offsets: from.named.iter().map(|(id, it)| (id.get(), it.get())).collect(),
+            to_offsets: to.named.iter().map(|(id, it)| (id.get(), it.get())).collect(),
             since: self.since.clone(),
             until: self.until.clone(),
             filter: self.matching.clone(),

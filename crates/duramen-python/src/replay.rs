@@ -1,10 +1,9 @@
 //! The ranges of replays and copies: times, offsets, or offsets for each partition.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::collections::BTreeMap;
 
 use duramen_client::{Client, ClientError, Consumer, ConsumerOptions, Env, Offset, PartitionId};
-use duramen_client::{PartitionOffsets, Start, TimeRange};
+use duramen_client::{OffsetLimit, OffsetSelection, SelectedOffsets, Start, TimeRange};
 use pyo3::prelude::*;
 use pyo3::types::PyMapping;
 
@@ -12,8 +11,6 @@ use crate::arguments::{Any, Argument, Options, read};
 use crate::error::invalid;
 
 const YEAR_SECONDS: u64 = 365 * 24 * 3600;
-
-type Offsets = BTreeMap<PartitionId, (Bound<Offset>, Bound<Offset>)>;
 
 /// One end of a range.
 enum Limit {
@@ -35,21 +32,16 @@ impl Argument for Limit {
 }
 
 impl Limit {
-    fn offset(&self, partition: PartitionId) -> Option<Offset> {
+    fn offsets(&self) -> OffsetLimit {
         match self {
-            Self::All(Start::Offset(offset)) => Some(*offset),
-            Self::All(_) => None,
-            Self::Each(offsets) => offsets.get(&partition).copied(),
+            Self::All(Start::Offset(offset)) => OffsetLimit::all(*offset),
+            Self::All(_) => OffsetLimit::default(),
+            Self::Each(offsets) => OffsetLimit { others: None, named: offsets.clone() },
         }
     }
 
     const fn has_offsets(&self) -> bool {
         matches!(self, Self::All(Start::Offset(_)) | Self::Each(_))
-    }
-
-    fn partitions(&self) -> Vec<PartitionId> {
-        let Self::Each(offsets) = self else { return Vec::new() };
-        offsets.keys().copied().collect()
     }
 }
 
@@ -64,7 +56,6 @@ impl Range {
         let since = options.or("since", Limit::All(Start::First))?;
         let until = options.or("until", Limit::All(Start::Last(0)))?;
         let is_reversed = match (&since, &until) {
-            (Limit::All(Start::Offset(since)), Limit::All(Start::Offset(until))) => since > until,
             (Limit::All(Start::Timestamp(since)), Limit::All(Start::Timestamp(until))) => {
                 since > until
             }
@@ -73,17 +64,9 @@ impl Range {
         if is_reversed {
             return Err(invalid("until", "not be before since"));
         }
-        let named = BTreeSet::from_iter([since.partitions(), until.partitions()].concat());
-        let mut partitions: Option<Vec<PartitionId>> = options.get("partitions")?;
-        match &partitions {
-            Some(chosen) if chosen.is_empty() => {
-                return Err(invalid("partitions", "name at least one partition; omit it for all"));
-            }
-            Some(chosen) if !named.is_subset(&chosen.iter().copied().collect()) => {
-                return Err(invalid("partitions", "include those in since and until"));
-            }
-            None if !named.is_empty() => partitions = Some(named.into_iter().collect()),
-            _ => {}
+        let partitions: Option<Vec<PartitionId>> = options.get("partitions")?;
+        if partitions.as_ref().is_some_and(Vec::is_empty) {
+            return Err(invalid("partitions", "name at least one partition; omit it for all"));
         }
         Ok(Self { since, until, partitions })
     }
@@ -99,8 +82,9 @@ impl Range {
     pub(crate) async fn open(self, client: &Client, topic: &str) -> Result<Consumer, ClientError> {
         let mut options = ConsumerOptions::default().between(self.times());
         if self.since.has_offsets() || self.until.has_offsets() {
-            let offsets = self.offsets(client, topic).await?;
-            options = options.offsets(&client.admin().resolve_offsets(topic, offsets).await?);
+            let selected = self.select(client, topic).await?;
+            selected.check_start_retained()?;
+            options = options.offsets(&selected.ranges());
         } else {
             options.partitions = self.partitions;
         }
@@ -131,56 +115,29 @@ impl Range {
             let rule = "a copy takes either times, or offsets and partitions";
             return Err(ClientError::InvalidOption { option: "since", rule });
         }
-        client.copy_offsets(id, source, target, self.offsets(client, source).await?).await
+        client.copy_offsets(id, source, target, self.select(client, source).await?.ranges()).await
     }
 
-    /// Returns the range of each partition. An offset for all partitions may exceed the shorter ones.
-    async fn offsets(&self, client: &Client, topic: &str) -> Result<Offsets, ClientError> {
-        let asked = self.partitions.iter().flatten().map(|id| (*id, Start::Last(0))).collect();
-        let found = client.admin().list_offsets(topic, &asked).await?;
-        self.refuse_times(&found)?;
-        // The longest partition comes last, and names the valid range.
-        let mut found = Vec::from_iter(found);
-        found.sort_by_key(|(_, found)| found.high_watermark);
-        let mut offsets = Offsets::new();
-        let mut too_short = Vec::new();
-        for (partition, PartitionOffsets { high_watermark, .. }) in found {
-            let start = self.since.offset(partition).map_or(Bound::Unbounded, Bound::Included);
-            let end = self.until.offset(partition).map_or(Bound::Unbounded, Bound::Excluded);
-            let mut bounds = (start, end);
-            if matches!(self.since, Limit::All(Start::Offset(since)) if since > high_watermark) {
-                // The offset may exist behind an open transaction.
-                match client.admin().resolve_offsets(topic, [(partition, bounds)]).await {
-                    Ok(_) => {}
-                    Err(error @ ClientError::OffsetOutOfRange { .. }) => {
-                        too_short.push(error);
-                        bounds = (Bound::Included(high_watermark), Bound::Excluded(high_watermark));
-                    }
-                    Err(error) => return Err(error),
-                }
-            }
-            offsets.insert(partition, bounds);
-        }
-        if too_short.len() == offsets.len()
-            && let Some(error) = too_short.pop()
-        {
-            return Err(error);
-        }
-        Ok(offsets)
+    async fn select(&self, client: &Client, topic: &str) -> Result<SelectedOffsets, ClientError> {
+        self.refuse_times(client, topic).await?;
+        let selection = OffsetSelection {
+            partitions: self.partitions.clone().unwrap_or_default(),
+            from: self.since.offsets(),
+            to: self.until.offsets(),
+        };
+        client.admin().select_offsets(topic, &selection).await
     }
 
-    fn refuse_times(
-        &self,
-        found: &BTreeMap<PartitionId, PartitionOffsets>,
-    ) -> Result<(), ClientError> {
-        let longest = found.values().map(|found| found.high_watermark).max().unwrap_or_default();
+    async fn refuse_times(&self, client: &Client, topic: &str) -> Result<(), ClientError> {
         for (option, limit) in [("since", &self.since), ("until", &self.until)] {
             if let Limit::All(Start::Offset(offset)) = *limit
-                && offset > longest
                 && looks_like_a_time(offset.get())
             {
-                let rule = "a number is an offset; pass a datetime for a time";
-                return Err(ClientError::InvalidOption { option, rule });
+                let found = client.admin().list_offsets(topic, &BTreeMap::new()).await?;
+                if found.values().all(|found| found.high_watermark < offset) {
+                    let rule = "a number is an offset; pass a datetime for a time";
+                    return Err(ClientError::InvalidOption { option, rule });
+                }
             }
         }
         Ok(())

@@ -1,18 +1,17 @@
 //! `duramen group replay`: reads a range of a topic again for a group's handler, without changing
 //! the group's offsets.
 
-use std::collections::BTreeMap;
-use std::ops::Bound;
-
 use clap::Args;
-use duramen_client::{Client, Offset, PartitionId, ReplayJob, ReplayOptions, Start};
+use duramen_client::{
+    Client, ClientError, Offset, OffsetLimit, OffsetSelection, PartitionId, ReplayJob,
+    ReplayOptions, Start,
+};
 use duramen_command::connect::ClientArgs;
 use duramen_command::context::Context;
 use duramen_command::error::CliError;
-use duramen_command::offsets::{Offsets, Stored};
 use duramen_command::render::{RenderArgs, Renderer, Shown};
 use duramen_command::signals::Signals;
-use duramen_command::{output, values};
+use duramen_command::{offsets, output, values};
 use duramen_types::time::TimeSpec;
 
 /// Options of `duramen group replay`.
@@ -28,12 +27,12 @@ pub struct ReplayArgs {
     /// Read only this partition; can be repeated
     #[arg(long, short)]
     partition: Vec<u32>,
-    /// Start at this offset in each partition, or at one for each, as in 0:10,2:35
-    #[arg(long, value_name = "N|P:N,...", value_parser = Offsets::parse, conflicts_with = "since")]
-    from_offset: Option<Offsets>,
+    /// Start at this offset in each partition, or read the named ones, as in 0:10,2:35
+    #[arg(long, value_name = "N|P:N,...", value_parser = offsets::parse, conflicts_with = "since")]
+    from_offset: Option<OffsetLimit>,
     /// Stop before this offset in each partition, or before one for each
-    #[arg(long, value_name = "N|P:N,...", value_parser = Offsets::parse, conflicts_with = "until")]
-    to_offset: Option<Offsets>,
+    #[arg(long, value_name = "N|P:N,...", value_parser = offsets::parse, conflicts_with = "until")]
+    to_offset: Option<OffsetLimit>,
     /// Read only records with this timestamp or a later one
     #[arg(long, value_name = "TIME", value_parser = values::time)]
     since: Option<TimeSpec>,
@@ -76,21 +75,19 @@ impl ReplayArgs {
     /// Checks the range, and starts or resumes the replay.
     async fn start(&self, client: &Client, context: &Context) -> Result<ReplayJob, CliError> {
         let Self { group, id, topic, .. } = self;
-        let from = self.from_offset.clone().unwrap_or_default();
-        let to = self.to_offset.clone().unwrap_or_default();
-        let asked = self.partition.iter().map(|it| (PartitionId::new(*it), Start::First)).collect();
-        let found = client.admin().list_offsets(topic, &asked).await?;
-        let stored = Stored::new(topic, &found);
-        if let Err(impossible) = stored.check_range(&from, &to) {
-            // A resumed replay keeps its first range.
-            let saved = client.groups().describe(&format!("{group}.replay.{id}")).await;
-            if !saved.is_ok_and(|it| it.partitions.iter().any(|it| it.committed.is_some())) {
-                return Err(impossible);
+        let selection = self.selection();
+        let OffsetSelection { from, to, .. } = &selection;
+        let selected = match offsets::select(&client.admin(), topic, &selection).await {
+            Ok(selected) => selected,
+            Err(error) if is_impossible(&error) && self.has_started(client).await => {
+                // A resumed replay keeps its first range.
+                let options = self.options(None, None, context);
+                return Ok(client.replay(group, id, topic, options).await?);
             }
-            return Ok(client.replay(group, id, topic, self.options(None, None, context)).await?);
-        }
+            Err(error) => return Err(error),
+        };
         if from.named.is_empty() && to.named.is_empty() {
-            if let Err(deleted) = stored.check_retained(&from, &to) {
+            if let Err(deleted) = selected.check_start_retained() {
                 output::note(&format!("warning: {deleted}"));
             }
             let options = self.options(from.others, to.others, context);
@@ -101,31 +98,45 @@ impl ReplayArgs {
                 "offsets for single partitions cannot be combined with --since or --until".into(),
             ));
         }
-        let mut ranges = BTreeMap::new();
-        for (partition, found) in found {
-            let start =
-                from.of(partition.get()).map(|it| Offset::new(it).min(found.high_watermark));
-            let end = to.of(partition.get()).map(Offset::new);
-            let start = start.map_or(Bound::Unbounded, Bound::Included);
-            ranges.insert(partition, (start, end.map_or(Bound::Unbounded, Bound::Excluded)));
-        }
-        Ok(client.replay_offsets(group, id, topic, ranges, self.rate).await?)
+        Ok(client.replay_offsets(group, id, topic, selected.ranges(), self.rate).await?)
     }
 
-    fn options(&self, from: Option<u64>, to: Option<u64>, context: &Context) -> ReplayOptions {
+    async fn has_started(&self, client: &Client) -> bool {
+        let saved = client.groups().describe(&format!("{}.replay.{}", self.group, self.id)).await;
+        saved.is_ok_and(|it| it.partitions.iter().any(|it| it.committed.is_some()))
+    }
+
+    fn selection(&self) -> OffsetSelection {
+        OffsetSelection {
+            partitions: self.partition.iter().copied().map(PartitionId::new).collect(),
+            from: self.from_offset.clone().unwrap_or_default(),
+            to: self.to_offset.clone().unwrap_or_default(),
+        }
+    }
+
+    fn options(
+        &self,
+        from: Option<Offset>,
+        to: Option<Offset>,
+        context: &Context,
+    ) -> ReplayOptions {
         let now = context.now();
-        let place = |offset: Option<u64>, time: Option<TimeSpec>| {
+        let place = |offset: Option<Offset>, time: Option<TimeSpec>| {
             let time = time.map(|time| Start::Timestamp(time.resolve(now)));
-            offset.map(|offset| Start::Offset(Offset::new(offset))).or(time)
+            offset.map(Start::Offset).or(time)
         };
-        let partitions: Vec<_> = self.partition.iter().copied().map(PartitionId::new).collect();
         ReplayOptions {
             from: place(from, self.since).unwrap_or(Start::First),
             to: place(to, self.until).unwrap_or(Start::Last(0)),
-            partitions: Some(partitions).filter(|partitions| !partitions.is_empty()),
+            partitions: self.selection().selected_partitions(),
             records_per_second: self.rate,
         }
     }
+}
+
+/// Whether an error of `offsets::select` is about the range, and not about the cluster.
+const fn is_impossible(error: &CliError) -> bool {
+    matches!(error, CliError::Usage(_) | CliError::Client(ClientError::OffsetOutOfRange { .. }))
 }
 
 /// Prints records until the end or a signal. Records are printed one by one, because requesting the

@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use duramen_client::transfer::Ranges;
 use duramen_client::{Client, Offset, PartitionId, Start, TimeRange, Timestamp, TopicDescription};
 use duramen_command::error::CliError;
-use duramen_command::offsets::Stored;
-use duramen_command::output;
+use duramen_command::offsets;
 use serde::{Deserialize, Serialize};
 
 use super::state::Selection;
@@ -46,30 +45,18 @@ impl Plan {
             Some(since) => Start::Timestamp(Timestamp::from_millis(since)),
             None => Start::First,
         };
-        let all = topic.partitions.iter().map(|partition| partition.id);
-        let named = selection.partitions.iter().copied().map(PartitionId::new);
-        let partitions: Vec<PartitionId> =
-            if selection.partitions.is_empty() { all.collect() } else { named.collect() };
-        let asked: BTreeMap<_, _> = partitions.into_iter().map(|id| (id, start)).collect();
-        let found = client.admin().list_offsets(&topic.name, &asked).await?;
-        let (from, to) = (selection.starts(), selection.ends());
-        let stored = Stored::new(&topic.name, &found);
-        stored.check_range(&from, &to)?;
+        let admin = client.admin();
+        let wanted = selection.offsets();
+        let selected = offsets::select(&admin, &topic.name, &wanted).await?;
         if since_ms.is_none() {
-            stored.check_retained(&from, &to)?;
+            selected.check_start_retained()?;
         }
-        let unnamed = found.keys().find(|it| from.of(it.get()).is_none());
-        if let Some(partition) = unnamed.filter(|_| !from.named.is_empty()) {
-            output::note(&format!(
-                "partitions without a --from-offset, such as {partition}, are also read; \
-                 --partition selects some"
-            ));
-        }
+        let asked = selected.ranges().into_keys().map(|id| (id, start)).collect();
         let mut ranges = BTreeMap::new();
-        for (partition, offsets) in found {
-            let id = partition.get();
-            ranges
-                .insert(id, range(from.of(id), to.of(id), offsets.offset, offsets.high_watermark));
+        for (id, found) in admin.list_offsets(&topic.name, &asked).await? {
+            let from = wanted.from.of(id).map(Offset::get);
+            let to = wanted.to.of(id).map(Offset::get);
+            ranges.insert(id.get(), range(from, to, found.offset, found.high_watermark));
         }
         Ok(Self { ranges, since_ms, until_ms })
     }

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 
 use duramen_client::transfer::{self, Progress};
 use duramen_client::{
-    ClusterId, Offset, PartitionId, ProducerEpoch, ProducerId, Sequence, TopicId,
+    ClusterId, Offset, OffsetLimit, OffsetSelection, PartitionId, ProducerEpoch, ProducerId,
+    Sequence, TopicId,
 };
 use duramen_command::error::CliError;
-use duramen_command::offsets::Offsets;
 use duramen_env::{Disk, OpenMode};
 use serde::{Deserialize, Serialize};
 
@@ -46,12 +46,16 @@ pub(super) struct Selection {
 }
 
 impl Selection {
-    pub(super) fn starts(&self) -> Offsets {
-        Offsets { others: self.from_offset, named: self.from_offsets.clone() }
-    }
-
-    pub(super) fn ends(&self) -> Offsets {
-        Offsets { others: self.to_offset, named: self.to_offsets.clone() }
+    pub(super) fn offsets(&self) -> OffsetSelection {
+        let limit = |others: Option<u64>, named: &BTreeMap<u32, u64>| OffsetLimit {
+            others: others.map(Offset::new),
+            named: named.iter().map(|(id, it)| (PartitionId::new(*id), Offset::new(*it))).collect(),
+        };
+        OffsetSelection {
+            partitions: self.partitions.iter().copied().map(PartitionId::new).collect(),
+            from: limit(self.from_offset, &self.from_offsets),
+            to: limit(self.to_offset, &self.to_offsets),
+        }
     }
 
     /// Returns the oldest version of the file that has all of this.
