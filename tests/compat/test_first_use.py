@@ -140,6 +140,23 @@ def test_single_node_only_warns_of_an_address_that_its_certificate_lacks(tmp_pat
         wait_for(lambda: re.findall(r"lacks the host of (\S+),", servers.read("1.log")) == ["localhost:1", "localhost:2"])
 
 
+def test_renewed_certificate_must_keep_the_hosts_of_its_node(tmp_path):
+    def renew(hosts):
+        servers.run(f"certs create --node 1={hosts}", "")
+
+    # No certificate has this address for Kafka, which must not prevent a renewal.
+    with Servers(tmp_path, 1, "--advertise-kafka kafka.example:2") as servers:
+        servers.create_certificates()
+        servers.start([1])
+        renew("elsewhere.example")
+        cause = f"keeping the previous certificates.*lacks the host of {HOST}:{servers.port(1, PEER)}"
+        wait_for(lambda: re.search(f"{cause}|reloaded the certificates", servers.read("1.log")))
+        assert "reloaded the certificates" not in servers.read("1.log")
+        assert servers.page(1, "/health/ready")[0] == 200
+        renew(HOST)
+        wait_for(lambda: "reloaded the certificates" in servers.read("1.log"))
+
+
 def test_results_are_in_words(one):
     assert one.run("topic create worded --partitions 6 --replicas 1", "").startswith("created worded: 6 partitions with 1 replica,")
     assert re.search(r"max.compaction.lag.ms +unlimited", one.run("topic describe worded", ""))

@@ -44,7 +44,7 @@ impl NodeTls {
     /// Whether those who connect to `host:port` accept the name in the node's certificate.
     #[must_use]
     pub fn is_valid_for(&self, address: &str) -> bool {
-        client::server_name(address).is_ok_and(|name| self.store.trust().has_name(&name))
+        self.store.trust().is_valid_for(address)
     }
 
     /// Creates an acceptor for clients, whose certificates are optional.
@@ -73,12 +73,14 @@ impl NodeTls {
     }
 
     /// Reloads changed files and closes connections that are no longer trusted. Never returns.
-    pub async fn watch(self) {
+    /// A new certificate must keep those hosts of `addresses` that the current one has.
+    pub async fn watch(self, addresses: Arc<[String]>) {
         let mut reported = None;
         loop {
             let store = Arc::clone(&self.store);
+            let addresses = Arc::clone(&addresses);
             let reload = move || {
-                let reloaded = store.reload();
+                let reloaded = store.reload(&addresses);
                 store.close_untrusted();
                 reloaded.err()
             };

@@ -74,12 +74,20 @@ impl Store {
     }
 
     /// Reads the files. Changed files are used when two calls in a row have read the same contents,
-    /// because half of a list of CAs is also valid.
-    pub(super) fn reload(&self) -> Result<(), TlsError> {
+    /// because half of a list of CAs is also valid. They must not lose a host of `addresses`.
+    pub(super) fn reload(&self, addresses: &[String]) -> Result<(), TlsError> {
         let files = Arc::new(Files::read(&*self.env.disk, &self.dir, self.node)?);
         let previous = std::mem::replace(&mut self.state().last_read, Arc::clone(&files));
-        if files == previous && files != self.trust().files {
+        let current = self.trust();
+        if files == previous && files != current.files {
             let trust = Arc::new(Trust::new(files, self.node)?);
+            for address in addresses {
+                if current.is_valid_for(address) && !trust.is_valid_for(address) {
+                    return Err(TlsError::Invalid(format!(
+                        "the new certificate lacks the host of {address}, which the node advertises"
+                    )));
+                }
+            }
             self.state().trust = trust;
             let (event, dir) = ("certificates", self.dir.display());
             tracing::info!(target: "audit", event, %dir, "reloaded the certificates");

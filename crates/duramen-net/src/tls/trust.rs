@@ -8,14 +8,14 @@ use std::sync::Arc;
 use duramen_env::{Disk, OpenMode};
 use duramen_types::NameKind;
 use rustls::client::{Resumption, WebPkiServerVerifier, verify_server_name};
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, ServerConfig};
 use x509_parser::extensions::GeneralName;
 
-use super::client::HTTP2;
+use super::client::{self, HTTP2};
 use super::pem;
 use crate::limits;
 use crate::remote::Certificate;
@@ -131,12 +131,13 @@ impl Trust {
         })
     }
 
-    /// Whether the node's own certificate is valid for a name.
-    pub(super) fn has_name(&self, name: &ServerName<'_>) -> bool {
+    /// Whether the node's own certificate is valid for the host of `host:port`.
+    pub(super) fn is_valid_for(&self, address: &str) -> bool {
+        let Ok(name) = client::server_name(address) else { return false };
         let chain: Vec<CertificateDer<'_>> =
             pem::sections(NODE_FILE, &self.files.chain).unwrap_or_default();
         let own = chain.first().and_then(|it| ParsedCertificate::try_from(it).ok());
-        own.is_some_and(|own| verify_server_name(&own, name).is_ok())
+        own.is_some_and(|own| verify_server_name(&own, &name).is_ok())
     }
 
     /// Describes a chain that a handshake has verified.

@@ -76,8 +76,10 @@ impl Security {
         }
         let path = config.dir.join(SETUP_TOKEN_FILE);
         let setup = offer_setup(env.clone(), Arc::clone(broker), path, create);
+        let mut addresses = vec![config.advertise_peer.clone()];
+        addresses.extend(client_addresses(config).cloned());
         let mut tasks = vec![
-            env.tasks.critical("tls-watch", tls.watch()),
+            env.tasks.critical("tls-watch", tls.watch(addresses.into())),
             env.tasks.critical("setup-token", setup),
         ];
         if let Some(jwks) = config.security.jwks.clone() {
@@ -110,14 +112,20 @@ fn check_names(config: &ServerConfig, tls: &NodeTls, is_new: bool) -> Result<(),
         }
         tracing::warn!("{}", problem(peer, "other nodes"));
     }
-    let external = &config.external.advertised;
-    let kafka = config.kafka_listen.as_ref().map(|_| &config.advertise_kafka);
-    for address in [&config.advertise, &external.client, &external.kafka].into_iter().chain(kafka) {
-        if !address.is_empty() && !tls.is_valid_for(address) {
+    for address in client_addresses(config) {
+        if !tls.is_valid_for(address) {
             tracing::warn!("{}", problem(address, "clients that check it"));
         }
     }
     Ok(())
+}
+
+/// Returns the addresses that the node advertises to clients.
+fn client_addresses(config: &ServerConfig) -> impl Iterator<Item = &String> {
+    let external = &config.external.advertised;
+    let kafka = config.kafka_listen.as_ref().map(|_| &config.advertise_kafka);
+    let all = [&config.advertise, &external.client, &external.kafka].into_iter().chain(kafka);
+    all.filter(|address| !address.is_empty())
 }
 
 /// Offers a setup token until the cluster has an administrator, and then deletes its file.
