@@ -157,6 +157,17 @@ def test_renewed_certificate_must_keep_the_hosts_of_its_node(tmp_path):
         wait_for(lambda: "reloaded the certificates" in servers.read("1.log"))
 
 
+def test_request_suggests_a_longer_timeout_only_after_a_timeout(one):
+    one.run("queue create asked", "")
+    with one.spawn("queue work asked --count 1 --reply -- /bin/false") as worker:
+        try:
+            rejected = one.run("queue request asked hello", "", code=1)
+        finally:
+            worker.kill()
+    assert "NO_REPLY" in rejected and "--timeout" not in rejected
+    assert "raise --timeout" in one.run("queue request asked hello --timeout 1s", "", code=1)
+
+
 def test_results_are_in_words(one):
     assert one.run("topic create worded --partitions 6 --replicas 1", "").startswith("created worded: 6 partitions with 1 replica,")
     assert re.search(r"max.compaction.lag.ms +unlimited", one.run("topic describe worded", ""))

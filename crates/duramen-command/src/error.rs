@@ -211,9 +211,6 @@ fn code_hint(code: ErrorCode) -> Option<&'static str> {
         ErrorCode::SecurityDisabled => Some("duramen dev --secure starts a secured local cluster"),
         ErrorCode::Overloaded => Some("send less, or ask an administrator for: duramen quota list"),
         ErrorCode::JobRunning => Some("duramen dlq status NAME"),
-        ErrorCode::NoReply => {
-            Some("raise --timeout, or start a worker: duramen queue work NAME --reply -- COMMAND")
-        }
         ErrorCode::DiskFull => Some("free disk space on the nodes, or lower retention.ms"),
         _ => None,
     }

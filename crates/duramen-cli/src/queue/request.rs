@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal as _};
 
 use clap::Args;
-use duramen_client::{ProducerRecord, RecordHeader};
+use duramen_client::{ErrorCode, ProducerRecord, RecordHeader};
 use duramen_command::connect::ClientArgs;
 use duramen_command::context::Context;
 use duramen_command::error::CliError;
@@ -11,8 +11,12 @@ use duramen_command::limits::RECORD_BYTES_MAX;
 use duramen_command::output;
 use duramen_command::render::ContentJson;
 use tokio::io::AsyncReadExt as _;
+use tokio::time::Instant;
 
 use crate::topic::parse_pair;
+
+const TIMEOUT_HINT: &str =
+    "raise --timeout, or start a worker: duramen queue work NAME --reply -- COMMAND";
 
 #[derive(Debug, Args)]
 pub struct RequestArgs {
@@ -45,7 +49,15 @@ pub(super) async fn run(args: RequestArgs, context: &Context) -> Result<(), CliE
         ..ProducerRecord::new(value)
     };
     let client = args.client.connect(context).await?;
-    let reply = client.request(&args.topic, record, args.client.timeout).await?;
+    let timeout = args.client.timeout;
+    let started = Instant::now();
+    let reply = client.request(&args.topic, record, timeout).await.map_err(|error| {
+        // A rejected request has the same code, but fails before its timeout.
+        if error.code() == Some(ErrorCode::NoReply) && started.elapsed() >= timeout {
+            return CliError::Hinted { message: error.to_string(), hint: TIMEOUT_HINT.into() };
+        }
+        CliError::Client(error)
+    })?;
     if context.json {
         let headers = reply.headers.iter().map(|one| (one.key.as_bytes(), one.value.as_deref()));
         let (key, value) = (reply.key.as_deref(), reply.value.as_deref());
