@@ -8,6 +8,7 @@ import signal
 import subprocess
 
 import pytest
+from http_api import Api
 from secured import ADMIN, GRPC, HOST, HTTP, PATIENCE, PEER, PROGRAM, Servers, wait_for
 
 
@@ -166,6 +167,26 @@ def test_request_suggests_a_longer_timeout_only_after_a_timeout(one):
             worker.kill()
     assert "NO_REPLY" in rejected and "--timeout" not in rejected
     assert "raise --timeout" in one.run("queue request asked hello --timeout 1s", "", code=1)
+
+
+@pytest.mark.parametrize("killed", ["leader", "follower"])
+def test_read_that_loses_its_leader_ends_with_an_error(three, killed):
+    three.run("topic create large --partitions 1 --replicas 2", "")
+    # The read cannot finish early, because its records exceed the buffers of a connection.
+    (three.home / "input").write_text(("x" * 500_000 + "\n") * 80)
+    three.run("produce large --file input", "")
+    [partition] = three.json("topic describe large", "")["partitions"]
+    leader = partition["leader"]
+    [follower] = set(partition["replicas"]) - {leader}
+    victim, survivor = (leader, follower) if killed == "leader" else (follower, leader)
+    api, path = Api(f"{HOST}:{three.port(survivor, HTTP)}"), "/v1/topics/large/records"
+    with api.open("GET", path, full="true", seconds=30) as response:
+        assert json.loads(response.readline())["offset"] == 0
+        kill(three, victim)
+        wait_for(lambda: api.send("GET", path, limit=1)[0] != 200)
+        end = json.loads(response.read().splitlines()[-1])["end"]
+    assert end["reason"] == "error" and end["remaining"] > 0
+    assert end["error"] == {"error": "UNAVAILABLE", "text": "could not read large/0: no leader has answered", "hint": None}
 
 
 def test_results_are_in_words(one):

@@ -56,7 +56,7 @@ pub(super) struct Cursor {
     /// The time of the last examined record. It stands for that of the next match.
     time: i64,
     buffer: VecDeque<Match>,
-    /// Since when the next record cannot be read from the tier.
+    /// Since when the next record cannot be read, for lack of a leader or from the tier.
     unreadable_since: Option<Instant>,
 }
 
@@ -311,6 +311,7 @@ impl Reader {
         empty.sort_by_key(|cursor| cursor.time);
         empty.truncate(FETCHES_IN_PARALLEL);
         let fills: Vec<_> = empty.iter_mut().map(|cursor| self.source.fill(cursor, room)).collect();
+        let started = Instant::now();
         let results = futures::future::join_all(fills).await;
         let mut delay = Duration::ZERO;
         self.must_drain = false;
@@ -342,8 +343,17 @@ impl Reader {
                 _ if self.stop.follows && error.kind() == ErrorKind::Retry => {
                     cursor.end = cursor.next
                 }
-                // The time limit of the read ends the wait for an election.
-                BrokerError::NoLeader => delay = limits::LEADER_RETRY,
+                BrokerError::NoLeader
+                    if cursor.unreadable_since.get_or_insert(started).elapsed()
+                        < limits::LEADER_WAIT =>
+                {
+                    delay = limits::LEADER_RETRY;
+                }
+                BrokerError::NoLeader | BrokerError::UnknownOutcome => {
+                    let name = format!("{}/{}", self.source.topic.name, cursor.partition);
+                    let text = format!("could not read {name}: no leader has answered");
+                    return Err(ApiError::new(ErrorCode::Unavailable, text));
+                }
                 BrokerError::Overloaded => self.must_drain = true,
                 _ => return Err(error.into()),
             }
