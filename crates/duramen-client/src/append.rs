@@ -13,7 +13,7 @@ use duramen_record::ProducerStamp;
 use duramen_types::{Offset, PartitionId, Sequence, TopicId};
 
 use self::call::Call;
-use crate::cluster::{Cluster, PinnedTopic, lock};
+use crate::cluster::{Cluster, LeaderCall, PinnedTopic, lock};
 use crate::{Client, ClientError, ProducerRecord, Start};
 
 /// Idle producer ids that are kept for each partition. Each concurrent call needs one, and more
@@ -148,8 +148,8 @@ impl Appender {
         records: &[ProducerRecord],
     ) -> Result<AppendOutcome, ClientError> {
         let (batch, count) = batch::build(records, producer, self.cluster.env.clock.now())?;
-        let call = Call { cluster: &self.cluster, topic: &self.topic, partition, expected, batch };
-        let outcome = Box::pin(call.run()).await?;
+        let batch = LeaderCall { cluster: &self.cluster, topic: &self.topic, partition, batch };
+        let outcome = Box::pin(Call { batch, expected }.run()).await?;
         if let AppendOutcome::Stored { .. } = outcome {
             producer.base_sequence = producer.base_sequence.advance(count);
         }

@@ -3,6 +3,7 @@
 pub(crate) mod coordinator;
 mod fetch_stream;
 mod growth;
+mod leader;
 mod login;
 mod node;
 mod pinned;
@@ -32,6 +33,7 @@ use crate::retry::Attempts;
 
 pub(crate) use coordinator::of_group;
 pub(crate) use fetch_stream::FetchStream;
+pub(crate) use leader::LeaderCall;
 pub(crate) use node::{Named, Node};
 pub(crate) use pinned::PinnedTopic;
 pub(crate) use produce_stream::{Answer, ProduceStream};

@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use duramen_env::TaskHandle;
-use duramen_record::{HeaderRef, RecordRef, partition_for_key, record_bytes};
+use duramen_record::{RecordRef, partition_for_key, record_bytes};
 use duramen_types::{PartitionId, ProducerEpoch, ProducerId, Sequence, TopicId};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, SetOnce};
@@ -260,7 +260,7 @@ impl Producer {
         let Append { delivery, wake } = cell.lock().append(
             partition,
             plain,
-            headers(record),
+            record.header_refs(),
             (taken, bytes),
             &shared.options,
         )?;
@@ -349,7 +349,8 @@ impl Shared {
     /// Checks that a record may be sent. Returns its size.
     fn check(&self, record: &ProducerRecord) -> Result<usize, ClientError> {
         self.check_open()?;
-        let bytes = record_bytes(record.key.as_deref(), record.value.as_deref(), headers(record));
+        let bytes =
+            record_bytes(record.key.as_deref(), record.value.as_deref(), record.header_refs());
         let limit = self.options.record_bytes_max;
         if bytes > limit { Err(ClientError::RecordTooLarge { bytes, limit }) } else { Ok(bytes) }
     }
@@ -463,13 +464,6 @@ impl Drop for Flush<'_> {
     fn drop(&mut self) {
         self.0.flushes.fetch_sub(1, Ordering::AcqRel);
     }
-}
-
-fn headers(record: &ProducerRecord) -> impl ExactSizeIterator<Item = HeaderRef<'_>> + Clone {
-    record
-        .headers
-        .iter()
-        .map(|header| HeaderRef { key: header.key.as_bytes(), value: header.value.as_deref() })
 }
 
 /// Returns the end of a time limit. Very long limits are shortened, because the clock cannot

@@ -1,9 +1,7 @@
 //! Checks the records of a conditional append, and builds their batch.
 
 use bytes::Bytes;
-use duramen_record::{
-    BatchBuilder, Compression, HeaderRef, ProducerStamp, RecordRef, record_bytes,
-};
+use duramen_record::{BatchBuilder, Compression, ProducerStamp, RecordRef, record_bytes};
 use duramen_types::{PartitionId, Timestamp};
 
 use crate::{ClientError, ProducerRecord, limits};
@@ -20,7 +18,8 @@ pub(super) fn check(partition: PartitionId, records: &[ProducerRecord]) -> Resul
             let rule = "must not name another partition than that of the append";
             return Err(ClientError::InvalidOption { option: "records", rule });
         }
-        let size = record_bytes(record.key.as_deref(), record.value.as_deref(), headers(record));
+        let size =
+            record_bytes(record.key.as_deref(), record.value.as_deref(), record.header_refs());
         bytes = bytes.saturating_add(size);
     }
     if bytes > limits::RECORD_BYTES_LIMIT {
@@ -42,15 +41,8 @@ pub(super) fn build(
             value: record.value.as_deref(),
             timestamp: record.timestamp.unwrap_or(now),
         };
-        builder.append(plain, headers(record))?;
+        builder.append(plain, record.header_refs())?;
     }
     let count = builder.record_count();
     Ok((builder.finish(Some(producer))?, count))
-}
-
-fn headers(record: &ProducerRecord) -> impl ExactSizeIterator<Item = HeaderRef<'_>> + Clone {
-    record
-        .headers
-        .iter()
-        .map(|header| HeaderRef { key: header.key.as_bytes(), value: header.value.as_deref() })
 }

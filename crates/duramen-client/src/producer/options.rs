@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use duramen_record::Compression;
+use duramen_record::{Compression, HeaderRef};
 use duramen_types::{PartitionId, ProducerEpoch, ProducerId, Sequence, Timestamp};
 
 use crate::{ClientError, RecordHeader, TopicDescription, limits};
@@ -128,6 +128,11 @@ pub struct ProducerRecord {
 }
 
 impl ProducerRecord {
+    pub(crate) fn header_refs(&self) -> impl ExactSizeIterator<Item = HeaderRef<'_>> + Clone {
+        let headers = self.headers.iter();
+        headers.map(|it| HeaderRef { key: it.key.as_bytes(), value: it.value.as_deref() })
+    }
+
     /// Creates a record with this value.
     pub fn new(value: impl Into<Bytes>) -> Self {
         Self { value: Some(value.into()), ..Self::default() }
