@@ -43,6 +43,7 @@ mod seeds;
 mod stalled;
 mod stopping;
 mod tools;
+mod transactions;
 mod watches;
 
 use std::collections::BTreeMap;

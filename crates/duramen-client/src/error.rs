@@ -270,6 +270,23 @@ pub enum ClientError {
         /// "producer", "consumer" or "worker".
         what: &'static str,
     },
+    /// A [`Transaction`](crate::Transaction) has had no effect: begin a new one.
+    #[error("the transaction was aborted {reason}{}", cause(source.as_deref()))]
+    TransactionAborted {
+        /// Why or by what.
+        reason: &'static str,
+        /// The error of the call that has failed, if any.
+        #[source]
+        source: Option<Arc<ClientError>>,
+    },
+    /// A [`TransactionalProducer`](crate::TransactionalProducer) can commit nothing any more.
+    #[error(
+        "a newer producer has the transactional id {transactional_id}, or it was unused for a week"
+    )]
+    ProducerReplaced {
+        /// The id.
+        transactional_id: Arc<str>,
+    },
     /// The lock of a [`QueueSession`](crate::QueueSession) has ended: accept the session again.
     #[error("the lock of a session of queue {queue} was lost")]
     SessionLost {
@@ -312,6 +329,7 @@ impl ClientError {
             | Self::CodecDisabled(_)
             | Self::Build(_) => ErrorKind::Invalid,
             Self::SessionLost { .. }
+            | Self::ProducerReplaced { .. }
             | Self::TopicRecreated { .. }
             | Self::GroupFenced { .. }
             | Self::GroupChanged { .. } => ErrorKind::Fenced,
@@ -324,6 +342,7 @@ impl ClientError {
             Self::Timeout { .. }
             | Self::Connection { .. }
             | Self::BufferFull
+            | Self::TransactionAborted { .. }
             | Self::ProcessingTimeout { .. } => ErrorKind::Retry,
             Self::Closed { .. } => ErrorKind::Closed,
         }
@@ -338,6 +357,7 @@ impl ClientError {
             | Self::GroupFenced { code, .. } => Some(*code),
             Self::Denied { .. } => Some(ErrorCode::Denied),
             Self::Unauthenticated { .. } => Some(ErrorCode::Unauthenticated),
+            Self::ProducerReplaced { .. } => Some(ErrorCode::ProducerFenced),
             Self::GroupChanged { .. } => Some(ErrorCode::GroupChanged),
             Self::UnknownTopic { .. } => Some(ErrorCode::UnknownTopic),
             Self::UnknownPartition { .. } => Some(ErrorCode::UnknownPartition),

@@ -47,6 +47,7 @@ use shared::Shared;
 pub use event::{GroupEvent, GroupEvents, RebalanceListener};
 pub use keyed::{KeyedOptions, KeyedRecord};
 pub use options::{CommitMode, GroupOptions, Processing};
+pub(crate) use pipeline::is_member_fenced;
 pub use pipeline::{BatchOutcome, Pipeline, PipelineBatch};
 pub use record::{GroupRecord, Ticket};
 

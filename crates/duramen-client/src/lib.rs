@@ -11,6 +11,7 @@
 //!   [`ErrorKind::UnknownOutcome`].
 //! - An [`Appender`] stores records only if their partition ends at the expected offset. After a
 //!   conflict, they are not stored and never will be.
+//! - The records and offsets of a [`Transaction`] take effect together, or not at all.
 //! - A consumer returns every record of its partitions exactly once and in order, even if leaders
 //!   change or connections are lost. The checksum of every batch is verified.
 //! - Memory is limited: `send` waits if too many records are in flight, and a consumer fetches only
@@ -59,6 +60,7 @@ mod queue;
 mod replay;
 mod retry;
 mod tls;
+mod transaction;
 #[doc(hidden)]
 pub mod transfer;
 
@@ -125,3 +127,4 @@ pub use queue::{
 };
 pub use replay::{ReplayJob, ReplayOptions};
 pub use tls::{Pem, TlsOptions};
+pub use transaction::{Transaction, TransactionOptions, TransactionOutcome, TransactionalProducer};

@@ -445,7 +445,7 @@ impl GroupAdmin {
 
 /// Splits the elements of a request into parts that servers accept. There is always at least one
 /// part.
-fn in_requests<T, M: Message>(elements: &[T], to_wire: impl Fn(&T) -> M) -> Vec<&[T]> {
+pub(crate) fn in_requests<T, M: Message>(elements: &[T], to_wire: impl Fn(&T) -> M) -> Vec<&[T]> {
     let (mut parts, mut rest) = (Vec::new(), elements);
     loop {
         let mut bytes = 0;

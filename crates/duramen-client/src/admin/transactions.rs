@@ -1,4 +1,4 @@
-//! Lists and aborts the transactions of Kafka clients.
+//! Lists and aborts transactions.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::ClientError;
 /// A transaction that has not finished.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TransactionDescription {
-    /// The producer's `transactional.id`.
+    /// The producer's transactional id.
     pub transactional_id: String,
     /// Distinguishes the transactions of a transactional id.
     pub number: u64,
@@ -51,7 +51,7 @@ impl Admin {
         Ok(listed.collect())
     }
 
-    /// Aborts an open transaction and fences its producer.
+    /// Aborts an open transaction, so that its producer cannot commit it.
     ///
     /// # Errors
     /// [`ClientError`], also if the transaction was committed meanwhile.

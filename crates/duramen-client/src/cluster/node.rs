@@ -15,6 +15,7 @@ use duramen_proto::v1::log_service_client::LogServiceClient;
 use duramen_proto::v1::queue_service_client::QueueServiceClient;
 use duramen_proto::v1::security_service_client::SecurityServiceClient;
 use duramen_proto::v1::session_service_client::SessionServiceClient;
+use duramen_proto::v1::transaction_service_client::TransactionServiceClient;
 use futures::Stream;
 use futures::future::BoxFuture;
 use http::header::AUTHORIZATION;
@@ -216,6 +217,15 @@ impl Node {
     /// Returns the client for renewing and releasing locks, which must not wait behind messages.
     pub(crate) fn session_locks(&self) -> SessionServiceClient<Named> {
         SessionServiceClient::new(self.calls.clone())
+    }
+
+    pub(crate) fn transactions(&self) -> TransactionServiceClient<Named> {
+        TransactionServiceClient::new(self.calls.clone())
+    }
+
+    /// Returns the client for the records of transactions, which must not delay other calls.
+    pub(crate) fn transaction_records(&self) -> TransactionServiceClient<Named> {
+        TransactionServiceClient::new(self.messages.clone())
     }
 
     /// Returns the client for commits with outputs, which must not delay heartbeats.

@@ -58,6 +58,13 @@ pub struct PipelineBatch<'a> {
     grants: Vec<(TopicPartition, u64)>,
 }
 
+/// The offsets that commit a batch, and the member that has read it.
+pub(crate) struct Advance {
+    pub(crate) group: Arc<str>,
+    pub(crate) member_id: String,
+    pub(crate) offsets: BTreeMap<TopicPartition, v1::AdvancedOffset>,
+}
+
 /// The result of [`PipelineBatch::commit`]. The pipeline continues in both cases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BatchOutcome {
@@ -152,41 +159,49 @@ impl PipelineBatch<'_> {
     /// [`ClientError::Denied`], a rejected output, or a timeout. No error can cause duplicates or a
     /// loss, so the program may continue with the next batch.
     pub async fn commit(
-        mut self,
+        self,
         outputs: impl IntoIterator<Item = (impl Into<String>, ProducerRecord)>,
     ) -> Result<BatchOutcome, ClientError> {
         let outputs = outputs.into_iter().map(|(topic, record)| wire_output(topic.into(), record));
-        let (outputs, shared) = (outputs.collect(), Arc::clone(&self.consumer.shared));
-        let (group, member_id, offsets) = {
-            let core = shared.lock();
-            let Some(offsets) = self.offsets(&core) else { return Ok(BatchOutcome::Fenced) };
-            (Arc::clone(&core.group), core.member_id.clone(), offsets)
-        };
+        let outputs = outputs.collect();
+        let Some(advance) = self.advance() else { return Ok(BatchOutcome::Fenced) };
         let request = v1::CommitWithOutputsRequest {
-            group: group.to_string(),
-            member_id,
-            offsets: offsets.values().cloned().collect(),
+            group: advance.group.to_string(),
+            member_id: advance.member_id.clone(),
+            offsets: advance.offsets.values().cloned().collect(),
             outputs,
         };
-        let cluster = &shared.terms.cluster;
+        let cluster = &self.consumer.shared.terms.cluster;
         let mut attempts = Attempts::new("commit with outputs", cluster.options.request_timeout);
-        let call = cluster.call_coordinator(&mut attempts, &group, |node| {
+        let call = cluster.call_coordinator(&mut attempts, &advance.group, |node| {
             let request = request.clone();
             async move { node.outputs().commit_with_outputs(request).await }
         });
-        match call.await.map_err(|error| of_group(&group, error)) {
+        match call.await.map_err(|error| of_group(&advance.group, error)) {
             Ok(_) => {}
-            Err(error) if is_fenced(&error) => return Ok(BatchOutcome::Fenced),
+            Err(error) if is_member_fenced(&error) => return Ok(BatchOutcome::Fenced),
             Err(error) => return Err(error),
         }
-        let mut core = shared.lock();
+        self.mark_committed(&advance);
+        Ok(BatchOutcome::Committed)
+    }
+
+    /// Returns what commits the batch, or `None` if the member has lost a partition.
+    pub(crate) fn advance(&self) -> Option<Advance> {
+        let core = self.consumer.shared.lock();
+        let offsets = self.offsets(&core)?;
+        Some(Advance { group: Arc::clone(&core.group), member_id: core.member_id.clone(), offsets })
+    }
+
+    /// Lets the pipeline continue after the batch.
+    pub(crate) fn mark_committed(mut self, advance: &Advance) {
+        let mut core = self.consumer.shared.lock();
         for ((key, life), record) in self.grants.drain(..).zip(&self.records) {
             if let Some(part) = core.parts.get_mut(&key).filter(|part| part.life == life) {
-                part.progress.committed(Offset::new(offsets[&key].to_offset));
+                part.progress.committed(Offset::new(advance.offsets[&key].to_offset));
             }
             core.done(key, life, record.offset);
         }
-        Ok(BatchOutcome::Committed)
     }
 
     /// Returns the offsets after the records, or `None` if the member has lost a partition.
@@ -226,7 +241,7 @@ fn granted(core: &Core, (key, life): (TopicPartition, u64)) -> Option<&Part> {
 }
 
 /// Whether the coordinator has rejected the member or its offsets.
-fn is_fenced(error: &ClientError) -> bool {
+pub(crate) fn is_member_fenced(error: &ClientError) -> bool {
     matches!(error, ClientError::GroupFenced { .. } | ClientError::GroupChanged { .. })
         || error.code() == Some(v1::ErrorCode::UnknownGroup)
 }

@@ -1,0 +1,167 @@
+//! Collects the records of an open transaction in batches, and sends them and its offsets.
+//!
+//! A partition has one batch at a time, and nothing is in flight between two calls. So after a
+//! successful flush, every record of the transaction is stored.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use duramen_proto::v1;
+use duramen_record::{
+    BatchBuilder, Compression, ProducerStamp, RecordRef, partition_for_key, record_bytes,
+};
+use duramen_types::{PartitionId, ProducerEpoch, ProducerId, Sequence, TopicPartition};
+use futures::{StreamExt as _, TryStreamExt as _};
+use tokio::sync::OwnedMutexGuard;
+
+use super::session::{Session, Target};
+use crate::cluster::{Cluster, LeaderCall, of_group};
+use crate::retry::Attempts;
+use crate::{ClientError, ProducerRecord, limits};
+
+/// The size of the records that a transaction keeps before it sends them.
+const BUFFER_BYTES: usize = 8 << 20;
+
+/// The partitions to which a transaction sends at the same time.
+const CALLS_AT_ONCE: usize = 64;
+
+/// The records of a transaction for one partition.
+#[derive(Debug)]
+struct Lane {
+    target: Arc<Target>,
+    partition: PartitionId,
+    batch: BatchBuilder,
+    /// The number of records that were sent before `batch`.
+    sent: Sequence,
+}
+
+#[derive(Debug)]
+pub(super) struct Writes {
+    pub(super) session: OwnedMutexGuard<Session>,
+    cluster: Arc<Cluster>,
+    compression: Compression,
+    lanes: BTreeMap<TopicPartition, Lane>,
+    /// The size of the records that were added since the last flush.
+    bytes: usize,
+    /// Chooses the partition of the records without a key, so that they keep their order.
+    random: u32,
+}
+
+impl Writes {
+    pub(super) fn new(
+        session: OwnedMutexGuard<Session>,
+        cluster: Arc<Cluster>,
+        compression: Compression,
+    ) -> Self {
+        let random = u32::try_from(cluster.random().below(1 << 32)).unwrap_or(0);
+        Self { session, cluster, compression, lanes: BTreeMap::new(), bytes: 0, random }
+    }
+
+    pub(super) async fn add(
+        &mut self,
+        topic: &str,
+        record: &ProducerRecord,
+    ) -> Result<(), ClientError> {
+        let key = record.key.as_deref();
+        let value = record.value.as_deref();
+        let bytes = record_bytes(key, value, record.header_refs());
+        if bytes > limits::RECORD_BYTES_LIMIT {
+            return Err(ClientError::RecordTooLarge { bytes, limit: limits::RECORD_BYTES_LIMIT });
+        }
+        let target = self.session.target(topic).await?;
+        let partition = self.place(&target, record)?;
+        let id = TopicPartition { topic: target.topic.id, partition };
+        let batch = self.lanes.get(&id).map(|lane| &lane.batch).filter(|it| !it.is_empty());
+        let is_full = batch.is_some_and(|it| it.size_bytes() + bytes > target.batch_bytes);
+        if is_full || self.bytes >= BUFFER_BYTES {
+            Box::pin(self.flush()).await?;
+        }
+        let lane = self.lanes.entry(id).or_insert_with(|| {
+            let batch = BatchBuilder::new(self.compression);
+            Lane { target, partition, batch, sent: Sequence::ZERO }
+        });
+        let timestamp = record.timestamp.unwrap_or_else(|| self.cluster.env.clock.now());
+        lane.batch.append(RecordRef { key, value, timestamp }, record.header_refs())?;
+        self.bytes += bytes;
+        Ok(())
+    }
+
+    fn place(&self, target: &Target, record: &ProducerRecord) -> Result<PartitionId, ClientError> {
+        let count = target.topic.partitions;
+        match (record.partition, &record.key) {
+            (Some(partition), _) if partition.get() < count => Ok(partition),
+            (Some(partition), _) => {
+                let topic = Arc::clone(&target.topic.name);
+                Err(ClientError::UnknownPartition { topic, partition })
+            }
+            (None, Some(key)) => Ok(partition_for_key(key, count)),
+            (None, None) => Ok(PartitionId::new(self.random % count)),
+        }
+    }
+
+    /// Sends all batches, and waits until they are stored.
+    pub(super) async fn flush(&mut self) -> Result<(), ClientError> {
+        if self.bytes == 0 {
+            return Ok(());
+        }
+        let producer = self.session.producer_for_adding();
+        let mut calls = Vec::new();
+        for lane in self.lanes.values_mut().filter(|lane| !lane.batch.is_empty()) {
+            let batch = std::mem::replace(&mut lane.batch, BatchBuilder::new(self.compression));
+            calls.push(lane.send(&self.cluster, &producer, batch));
+        }
+        futures::stream::iter(calls).buffer_unordered(CALLS_AT_ONCE).try_collect::<()>().await?;
+        self.bytes = 0;
+        Ok(())
+    }
+
+    /// Sends offsets. The request needs no producer yet.
+    pub(super) async fn add_offsets(
+        &mut self,
+        mut request: v1::AddOffsetsRequest,
+    ) -> Result<(), ClientError> {
+        request.producer = Some(self.session.producer_for_adding());
+        let group: Arc<str> = request.group.as_str().into();
+        let mut attempts = Attempts::new("add offsets", self.cluster.options.request_timeout);
+        let call = self.cluster.call_coordinator(&mut attempts, &group, |node| {
+            let request = request.clone();
+            async move { node.transactions().add_offsets(request).await }
+        });
+        match Box::pin(call).await {
+            Ok(_) => Ok(()),
+            Err(error) if super::session::is_fenced(&error) => Err(error),
+            Err(error) => Err(of_group(&group, error)),
+        }
+    }
+}
+
+impl Lane {
+    async fn send(
+        &mut self,
+        cluster: &Cluster,
+        producer: &v1::TransactionProducer,
+        batch: BatchBuilder,
+    ) -> Result<(), ClientError> {
+        let epoch = u16::try_from(producer.producer_epoch)
+            .map_err(|_| ClientError::Protocol { what: "producer epoch is out of range" })?;
+        let stamp = ProducerStamp {
+            id: ProducerId::new(producer.producer_id),
+            epoch: ProducerEpoch::new(epoch),
+            base_sequence: self.sent,
+        };
+        self.sent = self.sent.advance(batch.record_count());
+        let topic = &self.target.topic;
+        let batch = batch.finish_transactional(stamp)?;
+        let call = LeaderCall { cluster, topic, partition: self.partition, batch };
+        let mut attempts = Attempts::new("add records", cluster.options.request_timeout);
+        let sending = call.send(&mut attempts, |node, produce| {
+            let producer = Some(producer.clone());
+            let request = v1::AddRecordsRequest { producer, produce: Some(produce) };
+            async move { node.transaction_records().add_records(request).await }
+        });
+        match Box::pin(sending).await? {
+            Ok(_) => Ok(()),
+            Err(failure) => Err(topic.error(self.partition, failure)),
+        }
+    }
+}
