@@ -25,6 +25,9 @@ COUNTERPARTS = {
     "Queue": "Admin.",
     "QueueSession": "Session.",
     "SecurityAdmin": "Security.",
+    "Transaction": "Transaction.",
+    "TransactionOptions": "Client.transactional_producer(",
+    "TransactionalProducer": "TransactionalProducer.",
     "WorkOptions": "Client.worker(",
     "Worker": "Worker.",
 }

@@ -24,6 +24,7 @@ use crate::security::Security;
 use crate::session::Session;
 use crate::target::Target;
 use crate::timing::Timing;
+use crate::transaction::TransactionalProducer;
 use crate::worker::{Stopping, Worker};
 
 #[pyclass(frozen, module = "duramen._native")]
@@ -100,6 +101,22 @@ impl Client {
     /// Opens the interface for conditional appends to a topic.
     fn appender(&self, topic: String) -> PyResult<Call> {
         self.call(|client| Appender::open(client, topic))
+    }
+
+    /// Opens the producer of a transactional id, and fences the previous one.
+    #[pyo3(signature = (transactional_id, **options))]
+    fn transactional_producer(
+        &self,
+        transactional_id: String,
+        options: Option<&Keywords<'_>>,
+    ) -> PyResult<Call> {
+        let options = Options::parse(options, |options| {
+            let mut parsed = sdk::TransactionOptions::default();
+            parsed.timeout = options.or("timeout", parsed.timeout)?;
+            parsed.compression = options.or("compression", parsed.compression)?;
+            Ok(parsed)
+        })?;
+        self.call(|client| TransactionalProducer::open(client, transactional_id, options))
     }
 
     /// Reads a topic without a group. `starts` overrides `start` for single partitions.

@@ -26,6 +26,7 @@ mod session;
 mod source;
 mod target;
 mod timing;
+mod transaction;
 mod worker;
 
 #[pyo3::pymodule(gil_used = true)]
@@ -45,6 +46,7 @@ mod _native {
         record::{Message, Record},
         security::Security,
         session::Session,
+        transaction::{Transaction, TransactionalProducer},
         worker::{Attempt, Worker},
     };
 

@@ -23,8 +23,14 @@ use crate::timing::Timing;
 
 const CLOSED: ClientError = ClientError::Closed { what: "pipeline" };
 
-/// Takes the outputs of a batch, and the receiver of the commit's result.
-type Commit = oneshot::Sender<(Vec<Output>, oneshot::Sender<Result<BatchOutcome, ClientError>>)>;
+/// What is committed together with a batch.
+pub(crate) enum Ending {
+    Outputs(Vec<Output>),
+    Transaction(Arc<tokio::sync::Mutex<sdk::Transaction>>),
+}
+
+/// Takes the ending of a batch, and the receiver of the commit's result.
+type Commit = oneshot::Sender<(Ending, oneshot::Sender<Result<BatchOutcome, ClientError>>)>;
 type Batch = Result<(Vec<Record>, Commit), ClientError>;
 
 #[pyclass(frozen, module = "duramen._native")]
@@ -80,6 +86,23 @@ impl Pipeline {
             ended: async { task.finished().await.ok().flatten().ok_or(ABORTED)? }.boxed().shared(),
         })))
     }
+
+    /// Commits the batch that Python is processing.
+    pub(crate) fn end_batch(&self, batch: &Any<'_>, ending: Ending) -> PyResult<Call> {
+        let shared = self.0.get()?;
+        if *shared.closed.borrow() {
+            return Err(convert(CLOSED));
+        }
+        let current = lock(&shared.current).take_if(|(records, _)| batch.is(&*records));
+        let rule = "be the list that the pipeline returned last, and be committed only once";
+        let (_, commit) = current.ok_or_else(|| invalid("batch", rule))?;
+        let (sender, result) = oneshot::channel();
+        drop(commit.send((ending, sender)));
+        let unknown = ClientError::UnknownOutcome { what: "the commit", source: None };
+        Ok(Call::inline(async {
+            Ok(result.await.unwrap_or(Err(unknown))? == BatchOutcome::Committed)
+        }))
+    }
 }
 
 impl Server {
@@ -104,16 +127,22 @@ impl Server {
         let records = batch.as_ref().map(|it| it.records().iter().cloned().map(Record).collect());
         let offer = records.map(|records| (records, commit)).map_err(Clone::clone);
         drop(self.batches.send(offer).await);
-        if let (Ok(batch), Ok((outputs, result))) = (batch, request.await) {
-            drop(result.send(self.commit(batch, outputs).await));
+        if let (Ok(batch), Ok((ending, result))) = (batch, request.await) {
+            drop(result.send(self.commit(batch, ending).await));
         }
     }
 
     async fn commit(
         &self,
         batch: sdk::PipelineBatch<'_>,
-        outputs: Vec<Output>,
+        ending: Ending,
     ) -> Result<BatchOutcome, ClientError> {
+        let outputs = match ending {
+            Ending::Outputs(outputs) => outputs,
+            Ending::Transaction(transaction) => {
+                return Box::pin(transaction.lock().await.commit_with(batch)).await;
+            }
+        };
         let mut checked = Vec::with_capacity(outputs.len());
         for Output { topic, record } in outputs {
             self.timing.check(&topic, &record).await?;
@@ -169,19 +198,7 @@ impl Pipeline {
     /// Stores the outputs and commits the batch: both or neither. Returns `False` if the
     /// member has lost a partition. The group then continues at its committed offsets.
     fn commit(&self, batch: &Any<'_>, outputs: &Any<'_>) -> PyResult<Call> {
-        let (shared, outputs) = (self.0.get()?, read("outputs", outputs)?);
-        if *shared.closed.borrow() {
-            return Err(convert(CLOSED));
-        }
-        let current = lock(&shared.current).take_if(|(records, _)| batch.is(&*records));
-        let rule = "be the list that the pipeline returned last, and be committed only once";
-        let (_, commit) = current.ok_or_else(|| invalid("batch", rule))?;
-        let (sender, result) = oneshot::channel();
-        drop(commit.send((outputs, sender)));
-        let unknown = ClientError::UnknownOutcome { what: "the commit", source: None };
-        Ok(Call::inline(async {
-            Ok(result.await.unwrap_or(Err(unknown))? == BatchOutcome::Committed)
-        }))
+        self.end_batch(batch, Ending::Outputs(read("outputs", outputs)?))
     }
 
     fn close(&self) -> PyResult<Call> {

@@ -1,6 +1,21 @@
 """The client of Duramen. Start with `connect`, or with `duramen.aio.connect` for asyncio."""
 
-from ._blocking import Admin, Appender, Client, Consumer, GroupConsumer, MultiProducer, Pipeline, Producer, Security, Session, Worker, connect
+from ._blocking import (
+    Admin,
+    Appender,
+    Client,
+    Consumer,
+    GroupConsumer,
+    MultiProducer,
+    Pipeline,
+    Producer,
+    Security,
+    Session,
+    Transaction,
+    TransactionalProducer,
+    Worker,
+    connect,
+)
 from ._native import Delivery, Message, Outcome, Output, Record
 from ._path import SharedPath as _SharedPath
 from ._values import (
@@ -88,6 +103,8 @@ __all__ = [
     "Stored",
     "TlsError",
     "Topic",
+    "Transaction",
+    "TransactionalProducer",
     "UnauthenticatedError",
     "UnknownOutcomeError",
     "User",

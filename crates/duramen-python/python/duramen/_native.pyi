@@ -26,6 +26,8 @@ __all__ = [
     "Record",
     "Security",
     "Session",
+    "Transaction",
+    "TransactionalProducer",
     "Wakeups",
     "Worker",
     "connect",
@@ -83,6 +85,9 @@ class Client:
         in_flight_bytes: int = ...,
         delivery_timeout: Seconds = 120,
     ) -> Call[Producer]: ...
+    def transactional_producer(
+        self, transactional_id: str, *, timeout: Seconds = 60, compression: Literal["none", "gzip", "lz4", "snappy", "zstd"] = "none"
+    ) -> Call[TransactionalProducer]: ...
     def appender(self, topic: str) -> Call[Appender]: ...
     def consumer(
         self,
@@ -296,6 +301,34 @@ class Producer:
 class Appender:
     def end(self, *, partition: int = 0) -> Call[int]: ...
     def append(self, records: Iterable[Output], *, expected: int, partition: int = 0, timeout: Seconds | None = None) -> Call[int]: ...
+    def close(self) -> Call[None]: ...
+
+@final
+class TransactionalProducer:
+    def begin(self) -> Call[Transaction]: ...
+    def close(self, timeout: Seconds | None = None) -> Call[None]: ...
+
+@final
+class Transaction:
+    def send(
+        self,
+        topic: str,
+        value: Data | None,
+        *,
+        key: Data | None = None,
+        headers: Headers | None = None,
+        partition: int | None = None,
+        timestamp: datetime | None = None,
+        delay: Seconds | None = None,
+        deliver_at: datetime | None = None,
+        ttl: Seconds | None = None,
+        message_id: Data | None = None,
+    ) -> Call[None]: ...
+    def add_offsets(self, group: str, topic: str, offsets: Mapping[int, int]) -> Call[None]: ...
+    def commit(self) -> Call[None]: ...
+    def commit_with(self, pipeline: Pipeline, batch: list[Record]) -> Call[bool]: ...
+    def abort(self) -> Call[bool]: ...
+    def is_ending(self) -> bool: ...
     def close(self) -> Call[None]: ...
 
 @final

@@ -3,6 +3,7 @@
 import asyncio
 import inspect
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable
+from contextlib import suppress
 from datetime import datetime
 from typing import Unpack
 
@@ -13,8 +14,24 @@ from ._native import Delivery, Message, Outcome, Record
 from ._unflushed import ProducerBase
 from ._values import GroupEvent, WorkCounts
 from ._wait_async import Resource, constructor, method, opener, wait
+from .errors import DuramenError
 
-__all__ = ["Admin", "Appender", "Client", "Consumer", "GroupConsumer", "MultiProducer", "Pipeline", "Producer", "Security", "Session", "Worker", "connect"]
+__all__ = [
+    "Admin",
+    "Appender",
+    "Client",
+    "Consumer",
+    "GroupConsumer",
+    "MultiProducer",
+    "Pipeline",
+    "Producer",
+    "Security",
+    "Session",
+    "Transaction",
+    "TransactionalProducer",
+    "Worker",
+    "connect",
+]
 
 # A loop that never has to wait lets other tasks run after this many records.
 _TURN = 256
@@ -166,6 +183,42 @@ class Pipeline(Resource[_native.Pipeline]):
     commit = method(_native.Pipeline.commit)
 
 
+class Transaction(Resource[_native.Transaction]):
+    """Records and offsets that take effect together. An `async with` block commits at its end, and aborts after an exception."""
+
+    send = method(_native.Transaction.send)
+    add_offsets = method(_native.Transaction.add_offsets)
+    commit = method(_native.Transaction.commit)
+    abort = method(_native.Transaction.abort)
+
+    async def commit_with(self, pipeline: Pipeline, batch: list[Record]) -> bool:
+        """Commits together with a pipeline's batch. Returns `False` if the member has lost a partition; the batch is then read again."""
+        return await wait(self._native.commit_with(pipeline._native, batch))
+
+    async def __aexit__(self, *exception: object) -> None:
+        if exception[1] is None and not self._native.is_ending():
+            await self.commit()
+        else:
+            await self.close()
+
+
+class TransactionalProducer(Resource[_native.TransactionalProducer]):
+    """Runs the transactions of one transactional id. Tasks may share it, and take turns."""
+
+    begin = opener(_native.TransactionalProducer.begin, Transaction)
+
+    async def close(self, *, timeout: Seconds | None = None) -> None:
+        """Waits until the last transaction has ended, so that it holds back no reader."""
+        await wait(self._native.close(timeout))
+
+    async def __aexit__(self, *exception: object) -> None:
+        if exception[1] is None:
+            return await self.close()
+        # The cluster ends the transaction after its timeout. The first error says more.
+        with suppress(DuramenError):
+            await self.close(timeout=1)
+
+
 class Worker(Resource[_native.Worker], WorkerBase):
     """Leases the messages of a queue, and extends the leases while handlers run."""
 
@@ -242,6 +295,7 @@ class Client(Resource[_native.Client], ClientBase):
 
     producer = opener(_native.Client.producer, Producer)
     multi_producer = opener(_native.Client.multi_producer, MultiProducer)
+    transactional_producer = opener(_native.Client.transactional_producer, TransactionalProducer)
     appender = opener(_native.Client.appender, Appender)
     consumer = opener(_native.Client.consumer, Consumer)
     replay = opener(_native.Client.replay, Consumer)

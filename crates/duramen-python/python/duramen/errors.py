@@ -16,7 +16,7 @@ class UnknownOutcomeError(DuramenError):
 
 
 class FencedError(DuramenError):
-    """The membership was lost, or the topic was re-created."""
+    """The membership was lost, the topic was re-created, or a newer producer has the transactional id."""
 
 
 class CorruptError(DuramenError):
