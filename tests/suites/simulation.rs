@@ -122,6 +122,15 @@ fn answers_to_conditional_appends_match_the_log_under_faults() {
 
 #[test]
 #[ignore = "long"]
+fn native_transactions_are_atomic_and_copy_exactly_once_under_faults() {
+    let events = reach(1, &["--native-transactions"], &[]);
+    for event in ["committed", "aborted", "unknown", "zombies", "batches", "crashes"] {
+        assert!(events[format!("native_{event}")].as_u64() > Some(0), "{event}: {events}");
+    }
+}
+
+#[test]
+#[ignore = "long"]
 fn features_meet_without_a_loss_while_settings_change() {
     for seed in [2, 3] {
         let outcome: serde_json::Value = simulate(seed, &["--mixed", "--json"]).parse().unwrap();

@@ -4,7 +4,7 @@
 //! other observations of the cluster. [`check`] then reports every event that a correct log could
 //! not have produced. The rules are those of Jepsen's Kafka checker (`jepsen/tests/kafka.clj`),
 //! extended by our own. Queues have their own history and rules, in [`queue`], and so have
-//! conditional appends, in [`appends`].
+//! conditional [`appends`] and [`transactions`].
 //!
 //! ```text
 //! clients ──invoke, complete──▶ ┌─────────┐
@@ -44,6 +44,7 @@ mod history;
 pub mod queue;
 mod report;
 pub mod sessions;
+pub mod transactions;
 
 pub use anomaly::Anomaly;
 pub use check::check;

@@ -35,6 +35,8 @@ pub enum Load {
     Rights,
     /// Writers race with conditional appends, beside a producer without conditions.
     Appends,
+    /// The SDK runs transactions with offsets, and a group copies their records exactly once.
+    NativeTransactions,
     /// Settings change while many features are in use. Scenes aim faults at the changes.
     Mixed,
     /// An operator administers unequal nodes while each in turn is missing.
@@ -57,6 +59,7 @@ impl Load {
         Self::ServiceBus,
         Self::Rights,
         Self::Appends,
+        Self::NativeTransactions,
         Self::Mixed,
         Self::DifferentNodes,
     ];
@@ -78,6 +81,7 @@ impl Load {
             Self::ServiceBus => "servicebus",
             Self::Rights => "rights",
             Self::Appends => "appends",
+            Self::NativeTransactions => "native-transactions",
             Self::Mixed => "mixed",
             Self::DifferentNodes => "different-nodes",
         }
@@ -119,7 +123,7 @@ impl Load {
             | Self::Amqp
             | Self::ServiceBus
             | Self::Rights => FeatureLevel::THIRTEEN,
-            Self::Appends => FeatureLevel::FOURTEEN,
+            Self::Appends | Self::NativeTransactions => FeatureLevel::FOURTEEN,
             Self::Mixed | Self::DifferentNodes => FeatureLevel::NEWEST,
         }
     }

@@ -22,8 +22,9 @@ pub(super) use self::clients::{
 };
 pub(super) use self::faults::{Episode, Sickness};
 pub(super) use self::topics::{
-    BALANCES, BULK, DEAD_TASKS, EVENTS, GUARDED, PROBES, QUEUE_RETENTION_MS, SESSION_JOBS,
-    SESSION_RESULTS, TASKS, TRANSFER_PARTITIONS, TRANSFERS, TopicPlan,
+    BALANCES, BULK, COPIES, CREDITS, DEAD_TASKS, DEBITS, EVENTS, GUARDED, PROBES,
+    QUEUE_RETENTION_MS, SESSION_JOBS, SESSION_RESULTS, TASKS, TRANSFER_PARTITIONS, TRANSFERS,
+    TopicPlan,
 };
 use super::load::{Load, Preset};
 use super::rng::Rng;
@@ -224,17 +225,16 @@ fn draw_loads(seed: u64, preset: &Preset) -> BTreeSet<Load> {
     if loads.is_empty() {
         let mut menu: Vec<Load> =
             Load::ALL.iter().copied().filter(|load| !load.is_scripted()).collect();
-        // This load is light, so it joins the others instead of replacing one.
-        menu.retain(|load| *load != Load::Appends);
+        // These loads are light, so they join the others instead of replacing one.
+        let light = [Load::Appends, Load::NativeTransactions];
+        menu.retain(|load| !light.contains(load));
         rng.shuffle(&mut menu);
         for load in menu.into_iter().take(rng.pick(&[1, 1, 1, 2, 2, 3])) {
             if loads.iter().all(|other| other.goes_with(load)) {
                 loads.insert(load);
             }
         }
-        if rng.percent(12) {
-            loads.insert(Load::Appends);
-        }
+        loads.extend(light.into_iter().filter(|_| rng.percent(12)));
     }
     loads.extend(loads.clone().into_iter().filter_map(Load::base));
     loads

@@ -41,6 +41,12 @@ pub(crate) const GUARDED: [&str; 3] = ["guarded-0", "guarded-1", "guarded-2"];
 /// The topic of [`Load::Appends`]. It has one partition.
 pub(crate) const EVENTS: &str = "appended-events";
 
+/// The topics of [`Load::NativeTransactions`]. A group copies each partition of the first to the
+/// same one of the last.
+pub(crate) const DEBITS: &str = "debits";
+pub(crate) const CREDITS: &str = "credits";
+pub(crate) const COPIES: &str = "copied-debits";
+
 /// The topic on which progress is measured while a node is sick.
 pub(crate) const PROBES: &str = "probes";
 
@@ -160,6 +166,11 @@ impl Plan {
         }
         if self.has(Load::Appends) {
             topics.push(self.draw_topic(rng, EVENTS, 1).keeping_all());
+        }
+        if self.has(Load::NativeTransactions) {
+            for (name, partitions) in [(DEBITS, 2), (CREDITS, 1), (COPIES, 2)] {
+                topics.push(self.draw_topic(rng, name, partitions).keeping_all());
+            }
         }
         self.topics = topics;
     }
