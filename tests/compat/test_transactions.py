@@ -259,4 +259,4 @@ def test_commands_say_that_a_transaction_holds_records_back(cluster, name):
         # A busy machine may miss the timeout of the note.
         notes = (duramen(*command, name).stderr for _ in range(5))
         assert any(f"offsets 0 to 0 of {name}-0 wait for an open transaction" in it for it in notes), command
-    assert "restart its producer" in duramen("txn", "abort", name, "--yes").stdout
+    assert "may need a restart" in duramen("txn", "abort", name, "--yes").stdout

@@ -1,4 +1,4 @@
-//! `duramen txn`: lists and aborts the transactions of Kafka clients.
+//! `duramen txn`: lists and aborts transactions.
 
 use clap::Subcommand;
 use duramen_client::TransactionDescription;
@@ -55,7 +55,7 @@ pub(crate) async fn run(command: TxnCommand, context: Context) -> Result<(), Cli
             admin.abort_transaction(&open).await?;
             if !context.json {
                 return output::line(&format!(
-                    "aborted the transaction of {id}; restart its producer"
+                    "aborted the transaction of {id}; a Kafka producer may need a restart"
                 ));
             }
             print(&[TransactionDescription { state: "aborting".into(), ..open }], &context)

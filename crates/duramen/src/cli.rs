@@ -77,7 +77,7 @@ pub(crate) enum Command {
     /// Inspect and delete consumer groups, and reset their offsets
     #[command(subcommand)]
     Group(duramen_cli::GroupCommand),
-    /// List and abort the transactions of Kafka clients
+    /// List and abort transactions
     #[command(subcommand)]
     Txn(duramen_cli::TxnCommand),
     /// Register, check, print and delete schemas
