@@ -5,7 +5,7 @@ use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
-use crate::process::{cargo, cargo_command, is_installed, output, succeeds};
+use crate::process::{cargo, cargo_command, is_installed, output, succeeds, tool_command};
 use crate::{compat, go, grpc, python, say, testing, tidy};
 
 /// One step, with its name.
@@ -58,11 +58,12 @@ const BUILD: [Step; 4] = [
 ];
 
 /// These lack the features that the rest of the workspace enables, and have their own build directory.
-const SIDE_LINTS: [Step; 3] = [
+const SIDE_LINTS: [Step; 4] = [
     Step(
         "SDK with default features",
         Work::Quiet("clippy --locked --profile=tool -p duramen-client -- -Dwarnings"),
     ),
+    Step("released Rust SDK", Work::Call(check_released_sdk)),
     Step(
         "batches without codecs",
         Work::Quiet("clippy --locked --profile=tool -p duramen-record -- -Dwarnings"),
@@ -132,6 +133,10 @@ fn run_until(failed: &Mutex<Vec<&'static str>>, root: &Path, steps: &[Step]) {
 fn check_dependencies(root: &Path) -> bool {
     let arguments = ["deny", "--locked", "check", "licenses", "bans", "sources"];
     is_installed(root, "deny") && succeeds(cargo_command(root).args(arguments))
+}
+
+fn check_released_sdk(root: &Path) -> bool {
+    succeeds(tool_command(root, "python3").arg("xtask/sdk/check.py"))
 }
 
 /// Checks the documentation. With the variables that `cargo clippy` sets, cargo finds the crates
