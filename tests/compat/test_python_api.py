@@ -72,6 +72,7 @@ RENAMED = {
     "Queue.definition": "Admin.describe_queue",
     "Queue.cancel": "Admin.cancel_message",
     "Queue.purge": "Admin.reset_queue",
+    "Queue.stop_job": "Admin.stop_queue_job",
     "Queue.start_job": "Admin.redrive_queue",
     "Queue.accept_session": "Client.session(key",
     "Queue.next_session": "Client.session",
@@ -117,7 +118,7 @@ def test_python_lacks_only_the_listed_parts():
     assert [part for part in RENAMED.values() if not python_has(part)] == []
 
 
-def test_asyncio_has_all_that_blocks():
+def test_asyncio_api_matches_the_blocking_api():
     def parts(lines):
         return {line for line in lines if "__" not in line}
 

@@ -201,7 +201,7 @@ def test_request_fails_at_once_if_no_reply_can_come(client, name):
 
         assert ask(reject, answer).result() == b"pong"
         assert str(ask(fail, reject).exception()).endswith("a worker has rejected the request: no such product")
-        assert str(ask(reject, fail).exception()).endswith("the request has failed in each attempt")
+        assert str(ask(reject, fail).exception()).endswith("all attempts to process the request have failed")
 
 
 def test_session_keeps_its_order_and_its_state(client, name):
@@ -244,14 +244,14 @@ def test_one_producer_for_many_topics(cluster, client, name):
 def test_conditional_append(client, topic):
     with client.appender(topic) as appender:
         events = [duramen.Output(topic, "a"), duramen.Output(topic, "b")]
-        assert appender.append(events, expected=appender.end(partition=1), partition=1) == 7
+        assert appender.append(events, expected_offset=appender.end(partition=1), partition=1) == 7
         with pytest.raises(duramen.ConflictError, match="ends at 7, not at 5") as raised:
-            appender.append(events, expected=5, partition=1)
+            appender.append(events, expected_offset=5, partition=1)
         assert pickle.loads(pickle.dumps(raised.value)).end == 7
         with pytest.raises(duramen.OffsetOutOfRangeError):
-            appender.append(events, expected=6)
+            appender.append(events, expected_offset=6)
         with pytest.raises(duramen.InvalidError, match="records must be for the topic"):
-            appender.append([duramen.Output("other", "a")], expected=5)
+            appender.append([duramen.Output("other", "a")], expected_offset=5)
     assert client.admin.list_offsets(topic, "latest") == {0: 5, 1: 7}
 
 
@@ -262,9 +262,9 @@ def test_replay_up_to_a_conflict_waits_for_an_open_transaction(cluster, client, 
     transaction.produce(topic, "open", partition=0)
     transaction.flush()
     appender = client.appender(topic)
-    assert appender.append([duramen.Output(topic, "rival")], expected=6) == 7
+    assert appender.append([duramen.Output(topic, "rival")], expected_offset=6) == 7
     with pytest.raises(duramen.ConflictError) as conflict:
-        appender.append([duramen.Output(topic, "late")], expected=5)
+        appender.append([duramen.Output(topic, "late")], expected_offset=5)
     missed, rival = client.replay(topic, since={0: 5}, until={0: conflict.value.end}), client.replay(topic, since=6, until=7)
     assert places(client.replay(topic, since=5, until=99)) == []
     transaction.commit_transaction()
@@ -281,7 +281,7 @@ def test_administration_of_queues_and_nodes(cluster, client, topic):
     assert waiting.error == "later" and waiting.time > datetime.now(UTC)
     assert admin.cancel_message(topic, waiting.record)
     assert admin.reset_queue(topic, "latest") == 9
-    assert admin.stop_job(topic) is None
+    assert admin.stop_queue_job(topic) is None
     assert admin.set_replication_factor(topic, 1).replication_factor == 1
     assert {node.address for node in admin.describe_cluster().nodes} == set(cluster.grpc.split(","))
 

@@ -107,10 +107,10 @@ def test_dead_letter_has_its_traceback(client, queue):
         return price(order, depth - 1) if depth else order["currency"]
 
     client.worker(queue, max_messages=12).run(lambda message: None if message.offset else price({}, 50))
-    (dead,) = client.admin.dead_letters(queue)
+    (dead,) = client.admin.list_dead_letters(queue)
     assert (dead.record.offset, dead.state, dead.cause, dead.failures) == (0, "dead", "failed", 2)
     assert dead.error.startswith("KeyError: 'currency'\n") and 'order["currency"]' in dead.error
-    assert client.admin.dead_letters(queue, after=dead.record) == []
+    assert client.admin.list_dead_letters(queue, after=dead.record) == []
     assert client.admin.redrive_queue(queue, message=dead.record, dry_run=True) == client.admin.drop_dead_letters(queue) == 1
 
 

@@ -45,11 +45,11 @@ def test_block_commits_at_its_end_and_aborts_after_an_exception(client, name, to
             raise KeyError
         with producer.begin() as transaction:
             transfer(transaction, topics, "ccc")
-            assert transaction.abort()
+            assert transaction.abort() == "aborted"
         assert committed(client, topics[0]) == [1]
         with producer.begin() as transaction:
             transfer(transaction, topics, "dddd")
-        assert not transaction.abort()
+        assert transaction.abort() == "committed"
     assert [values(client, topic) for topic in topics] == [["a", "dddd"]] * 2
     assert committed(client, topics[0]) == [4]
     with pytest.raises(duramen.ClosedError):

@@ -12,8 +12,9 @@ use duramen_proto::v1::ErrorCode;
 use duramen_record::ProducerStamp;
 use duramen_types::{Offset, PartitionId, Sequence, TopicId};
 
-use self::call::Call;
+use self::call::Append;
 use crate::cluster::{Cluster, LeaderCall, PinnedTopic, lock};
+use crate::retry::without_effect;
 use crate::{Client, ClientError, ProducerRecord, Start};
 
 /// Idle producer ids that are kept for each partition. Each concurrent call needs one, and more
@@ -148,8 +149,8 @@ impl Appender {
         records: &[ProducerRecord],
     ) -> Result<AppendOutcome, ClientError> {
         let (batch, count) = batch::build(records, producer, self.cluster.env.clock.now())?;
-        let batch = LeaderCall { cluster: &self.cluster, topic: &self.topic, partition, batch };
-        let outcome = Box::pin(Call { batch, expected }.run()).await?;
+        let call = LeaderCall { cluster: &self.cluster, topic: &self.topic, partition, batch };
+        let outcome = Box::pin(Append { call, expected }.run()).await?;
         if let AppendOutcome::Stored { .. } = outcome {
             producer.base_sequence = producer.base_sequence.advance(count);
         }
@@ -158,14 +159,8 @@ impl Appender {
     }
 
     async fn new_producer(&self) -> Result<ProducerStamp, ClientError> {
-        match self.cluster.init_producer().await {
-            Ok((id, epoch)) => Ok(ProducerStamp { id, epoch, base_sequence: Sequence::ZERO }),
-            // An id may have been allocated, but no records were sent.
-            Err(ClientError::Timeout { what, after, last, .. }) => {
-                Err(ClientError::Timeout { what, after, maybe_done: false, last })
-            }
-            Err(error) => Err(error),
-        }
+        let (id, epoch) = self.cluster.init_producer().await.map_err(without_effect)?;
+        Ok(ProducerStamp { id, epoch, base_sequence: Sequence::ZERO })
     }
 
     fn take_idle(&self, partition: PartitionId) -> Option<ProducerStamp> {

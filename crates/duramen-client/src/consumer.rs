@@ -3,8 +3,6 @@
 pub(crate) mod fetcher;
 mod growth;
 pub(crate) mod idle;
-#[cfg(feature = "json")]
-mod json;
 mod options;
 mod record;
 pub(crate) mod slot;

@@ -281,7 +281,7 @@ pub enum ClientError {
     },
     /// A [`TransactionalProducer`](crate::TransactionalProducer) can commit nothing any more.
     #[error(
-        "a newer producer has the transactional id {transactional_id}, or it was unused for a week"
+        "a newer producer has the transactional id {transactional_id}, or the unused id was forgotten"
     )]
     ProducerReplaced {
         /// The id.

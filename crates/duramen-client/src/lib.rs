@@ -49,6 +49,8 @@ mod failure;
 pub mod fuzz;
 mod group;
 mod handler;
+#[cfg(feature = "json")]
+mod json;
 mod limits;
 mod login;
 mod metadata;
@@ -74,6 +76,7 @@ pub use admin::groups::{
     GroupOffset, GroupPartition, GroupPhase, GroupReason, GroupSubscription, ListedGroup,
     NamedPartition, RefusedPartition, ResetPlan, ResetScope, ResetStep, ResetTo, SkipReason,
 };
+#[doc(hidden)]
 pub use admin::ranges::{OffsetLimit, OffsetSelection, SelectedOffsets};
 pub use admin::security::{NewKey, SecurityAdmin};
 pub use admin::transactions::TransactionDescription;

@@ -41,7 +41,8 @@ impl ClientOptions {
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct LoginOptions {
-    /// Whether to use TLS even if no other field implies it: `DURAMEN_TLS`.
+    /// Whether to use TLS even if no other field implies it: `DURAMEN_TLS`. `Some(false)` only
+    /// overrides the variable.
     pub tls: Option<bool>,
     /// The file with the only CAs to trust: `DURAMEN_TLS_CA`.
     pub tls_ca: Option<PathBuf>,
@@ -78,10 +79,12 @@ pub enum LoginError {
     #[error("a password needs a user, for example in DURAMEN_USER")]
     NoUser,
     /// There is a token, and also a user or a password.
-    #[error("use a user with a password, or a token; check also DURAMEN_*")]
+    #[error(
+        "a token cannot be combined with a user or a password; check the DURAMEN_* variables too"
+    )]
     TwoIdentities,
     /// There is a certificate without its key, or a key without its certificate.
-    #[error("tls_cert and tls_key must be given together; check also DURAMEN_*")]
+    #[error("tls_cert and tls_key must be given together; check the DURAMEN_* variables too")]
     IncompleteCertificate,
     /// `DURAMEN_TLS` has an invalid value.
     #[error("DURAMEN_TLS must be true or false")]
@@ -148,6 +151,7 @@ impl LoginOptions {
     ///
     /// # Errors
     /// Those of `load`.
+    #[doc(hidden)]
     pub fn load_with(
         self,
         read: fn(&Path) -> io::Result<String>,

@@ -35,6 +35,7 @@ use worker::Worker;
 
 pub use delivery::{Delivery, RecordMetadata};
 pub use multi::MultiProducer;
+pub(crate) use options::check_compression;
 pub use options::{ProducerOptions, ProducerPosition, ProducerRecord};
 
 /// A producer for one topic. Clones share their state. Dropping the last one abandons undelivered

@@ -332,4 +332,16 @@ mod tests {
         let replay = client.replay_offsets("g", "x", "t", offsets, None).await.unwrap();
         assert_eq!(places(replay).await, [(0, 2), (1, 0)]);
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn resumed_replay_keeps_its_chosen_partitions() {
+        let fake = fake().await;
+        let client = fake.client().await;
+        let offsets = [(PartitionId::new(0), Offset::new(1)..)];
+        let mut first = client.replay_offsets("g", "x", "t", offsets, None).await.unwrap();
+        first.next().await.unwrap().unwrap();
+        first.close().await.unwrap();
+        let resumed = client.replay("g", "x", "t", ReplayOptions::default()).await.unwrap();
+        assert_eq!(places(resumed).await, [(0, 2)]);
+    }
 }

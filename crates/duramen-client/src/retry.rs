@@ -43,6 +43,16 @@ impl Backoff {
     }
 }
 
+/// Corrects the error of a call that cannot have stored anything, even if its answer was lost.
+pub(crate) fn without_effect(error: ClientError) -> ClientError {
+    match error {
+        ClientError::Timeout { what, after, last, .. } => {
+            ClientError::Timeout { what, after, maybe_done: false, last }
+        }
+        other => other,
+    }
+}
+
 /// The attempts of one call.
 #[derive(Debug)]
 pub(crate) struct Attempts {

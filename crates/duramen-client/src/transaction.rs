@@ -12,6 +12,8 @@ use tokio::runtime::Handle;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use self::session::Session;
+use crate::producer::check_compression;
+use crate::retry::without_effect;
 use crate::{Client, ClientError};
 
 pub use open::Transaction;
@@ -20,8 +22,9 @@ pub use open::Transaction;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct TransactionOptions {
-    /// The cluster aborts a transaction this long after it has first heard of it. Until then, it
-    /// can hold back the readers of its partitions. Default 60 s, at most one hour.
+    /// The cluster aborts a transaction this long after its first records or offsets arrive. Until
+    /// then, it can hold back the readers of its partitions.
+    /// Default 60 s, at most one hour.
     pub timeout: Duration,
     /// Compression of batches. Default: none. Zstd needs the feature `zstd`.
     pub compression: Compression,
@@ -36,10 +39,7 @@ impl Default for TransactionOptions {
 impl TransactionOptions {
     /// Checks the options, and returns the timeout in milliseconds.
     fn validate(&self) -> Result<u32, ClientError> {
-        if !self.compression.is_writable() {
-            let rule = "needs the codec's feature of duramen-client";
-            return Err(ClientError::InvalidOption { option: "compression", rule });
-        }
+        check_compression(self.compression)?;
         match u32::try_from(self.timeout.as_millis()) {
             Ok(millis @ 1..=3_600_000) => Ok(millis),
             _ => Err(ClientError::InvalidOption { option: "timeout", rule: "from 1 ms to 1 hour" }),
@@ -132,15 +132,5 @@ impl TransactionalProducer {
         let locked = tokio::time::timeout(after, Arc::clone(&self.session).lock_owned()).await;
         let what = "wait for the producer's previous transaction";
         locked.map_err(|_| ClientError::Timeout { what, after, maybe_done: false, last: None })
-    }
-}
-
-/// Corrects the error of a call that cannot have stored anything, even if its answer was lost.
-fn without_effect(error: ClientError) -> ClientError {
-    match error {
-        ClientError::Timeout { what, after, last, .. } => {
-            ClientError::Timeout { what, after, maybe_done: false, last }
-        }
-        other => other,
     }
 }

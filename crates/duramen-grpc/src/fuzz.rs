@@ -305,8 +305,8 @@ fn add_records_request() -> Vec<u8> {
     let payload = v1::produce_request::Payload::Batches(Bytes::from_static(b"batches"));
     let produce = v1::ProduceRequest { payload: Some(payload), ..produce_head() };
     let transactional_id = "bank".to_owned();
-    let producer = v1::TransactionProducer { transactional_id, producer_id: 7, producer_epoch: 2 };
-    v1::AddRecordsRequest { producer: Some(producer), produce: Some(produce) }.encode_to_vec()
+    let handle = v1::TransactionHandle { transactional_id, producer_id: 7, producer_epoch: 2 };
+    v1::AddRecordsRequest { handle: Some(handle), produce: Some(produce) }.encode_to_vec()
 }
 
 fn produce_batches() -> Vec<u8> {

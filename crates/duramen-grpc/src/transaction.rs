@@ -74,7 +74,7 @@ impl TransactionApi {
             if request.timeout_ms == 0 { TIMEOUT_MS_DEFAULT } else { request.timeout_ms };
         let transactions = self.broker.transactions();
         let producer = transactions.init_transactions(session, &id, timeout_ms, None).await?;
-        Ok(v1::InitTransactionsResponse { producer: Some(to_wire(&id, producer)) })
+        Ok(v1::InitTransactionsResponse { handle: Some(to_wire(&id, producer)) })
     }
 
     async fn records(
@@ -97,7 +97,7 @@ impl TransactionApi {
         request: v1::AddOffsetsRequest,
     ) -> Result<v1::AddOffsetsResponse, BrokerError> {
         self.require_level()?;
-        let membership = from_wire(request.producer)?;
+        let membership = from_wire(request.handle)?;
         let group = group_name(&request.group)?;
         let transactions = self.broker.transactions();
         if request.member_id.is_empty() && request.processed.is_empty() {
@@ -122,13 +122,13 @@ impl TransactionApi {
         request: v1::CommitTransactionRequest,
     ) -> Result<v1::CommitTransactionResponse, BrokerError> {
         self.require_level()?;
-        let Membership { id, producer, .. } = from_wire(request.producer)?;
+        let Membership { id, producer, .. } = from_wire(request.handle)?;
         let transactions = self.broker.transactions();
         let who = (id.clone(), producer);
         match transactions.end_transaction(session, who, Verdict::Commit, true).await {
             Ok(next) => Ok(v1::CommitTransactionResponse { next: Some(to_wire(&id, next)) }),
             Err(BrokerError::Transaction(TransactionError::NotOpen)) => {
-                Err(invalid("producer", "must have added records or offsets before a commit"))
+                Err(invalid("handle", "must have added records or offsets before a commit"))
             }
             Err(error) => Err(error),
         }
@@ -137,14 +137,14 @@ impl TransactionApi {
     async fn roll_back(
         &self,
         session: &Session,
-        request: v1::RollBackTransactionRequest,
-    ) -> Result<v1::RollBackTransactionResponse, BrokerError> {
+        request: v1::RollbackTransactionRequest,
+    ) -> Result<v1::RollbackTransactionResponse, BrokerError> {
         self.require_level()?;
-        let Membership { id, producer, .. } = from_wire(request.producer)?;
+        let Membership { id, producer, .. } = from_wire(request.handle)?;
         let transactions = self.broker.transactions();
         let (verdict, next) = transactions.roll_back(session, &id, producer).await?;
         let committed = verdict == Verdict::Commit;
-        Ok(v1::RollBackTransactionResponse { next: Some(to_wire(&id, next)), committed })
+        Ok(v1::RollbackTransactionResponse { next: Some(to_wire(&id, next)), committed })
     }
 }
 
@@ -163,8 +163,8 @@ pub(crate) fn transactional_id(text: &str) -> Result<TransactionalId, BrokerErro
     TransactionalId::new(text).ok_or_else(|| invalid("transactional_id", rule))
 }
 
-fn from_wire(wire: Option<v1::TransactionProducer>) -> Result<Membership, BrokerError> {
-    let not_issued = || invalid("producer", "must be the one that the last response has returned");
+fn from_wire(wire: Option<v1::TransactionHandle>) -> Result<Membership, BrokerError> {
+    let not_issued = || invalid("handle", "must be the one that the last response has returned");
     let wire = wire.ok_or_else(not_issued)?;
     let epoch = u16::try_from(wire.producer_epoch).map_err(|_| not_issued())?;
     let producer =
@@ -172,8 +172,8 @@ fn from_wire(wire: Option<v1::TransactionProducer>) -> Result<Membership, Broker
     Ok(Membership { id: transactional_id(&wire.transactional_id)?, producer, may_add: true })
 }
 
-fn to_wire(id: &TransactionalId, producer: Producer) -> v1::TransactionProducer {
-    v1::TransactionProducer {
+fn to_wire(id: &TransactionalId, producer: Producer) -> v1::TransactionHandle {
+    v1::TransactionHandle {
         transactional_id: id.to_string(),
         producer_id: producer.id.get(),
         producer_epoch: producer.epoch.get().into(),
@@ -183,7 +183,7 @@ fn to_wire(id: &TransactionalId, producer: Producer) -> v1::TransactionProducer 
 pub(crate) fn records_from_wire(
     request: v1::AddRecordsRequest,
 ) -> Result<(Membership, duramen_broker::ProduceRequest), BrokerError> {
-    let membership = from_wire(request.producer)?;
+    let membership = from_wire(request.handle)?;
     let mut produce = request.produce.ok_or_else(|| invalid("produce", "is required"))?;
     produce.producer_id = membership.producer.id.get();
     produce.producer_epoch = membership.producer.epoch.get().into();
@@ -223,10 +223,10 @@ impl TransactionService for TransactionApi {
         answered(self.commit(&session, request).await.map_err(fenced))
     }
 
-    async fn roll_back_transaction(
+    async fn rollback_transaction(
         &self,
-        request: Request<v1::RollBackTransactionRequest>,
-    ) -> Reply<v1::RollBackTransactionResponse> {
+        request: Request<v1::RollbackTransactionRequest>,
+    ) -> Reply<v1::RollbackTransactionResponse> {
         let (session, request) = split(request);
         answered(self.roll_back(&session, request).await.map_err(fenced))
     }

@@ -236,7 +236,7 @@ impl Admin {
 
     /// Like `peek_queue`, for the dead letters.
     #[pyo3(signature = (name, **options))]
-    fn dead_letters(&self, name: String, options: Option<&Keywords<'_>>) -> PyResult<Call> {
+    fn list_dead_letters(&self, name: String, options: Option<&Keywords<'_>>) -> PyResult<Call> {
         self.peek(
             name,
             Options::parse(options, |options| peeking(Some(MessageState::Dead), options))?,
@@ -291,7 +291,7 @@ impl Admin {
     }
 
     /// Stops a running redrive or drop.
-    fn stop_job(&self, name: String) -> PyResult<Call> {
+    fn stop_queue_job(&self, name: String) -> PyResult<Call> {
         self.0.call(|client| async move { client.queue(&name).stop_job().await.map(|()| NONE) })
     }
 

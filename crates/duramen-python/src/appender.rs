@@ -12,7 +12,7 @@ use crate::call::{Call, Effect, NONE, within};
 use crate::error::{self, invalid};
 use crate::outcome::Output;
 use crate::runtime::Local;
-use crate::timing::Timing;
+use crate::time_headers::TimeHeaderCheck;
 
 #[pyclass(frozen, module = "duramen._native")]
 pub(crate) struct Appender(Local<Arc<Shared>>);
@@ -20,13 +20,17 @@ pub(crate) struct Appender(Local<Arc<Shared>>);
 struct Shared {
     appender: sdk::Appender,
     topic: String,
-    timing: Timing,
+    time_headers: TimeHeaderCheck,
 }
 
 impl Appender {
     pub(crate) async fn open(client: sdk::Client, topic: String) -> Result<Self, ClientError> {
         let appender = client.appender(&topic).await?;
-        Ok(Self(Local::new(Arc::new(Shared { appender, topic, timing: Timing::new(&client) }))))
+        Ok(Self(Local::new(Arc::new(Shared {
+            appender,
+            topic,
+            time_headers: TimeHeaderCheck::new(&client),
+        }))))
     }
 }
 
@@ -40,19 +44,19 @@ impl Appender {
         Call::spawn(async move { shared.appender.end(partition).await.map(Offset::get) })
     }
 
-    /// Stores all records or none, and only if the partition ends at `expected`. Returns its new
-    /// end, or raises `ConflictError`.
-    #[pyo3(signature = (records, *, expected, **options))]
+    /// Stores all records or none, and only if the partition ends at `expected_offset`. Returns
+    /// its new end, or raises `ConflictError`.
+    #[pyo3(signature = (records, *, expected_offset, **options))]
     fn append(
         &self,
         records: &Any<'_>,
-        expected: &Any<'_>,
+        expected_offset: &Any<'_>,
         options: Option<&Keywords<'_>>,
     ) -> PyResult<Call> {
         let shared = Arc::clone(self.0.get()?);
         let (partition, timeout) =
             Options::parse(options, |options| Ok((partition(options)?, options.get("timeout")?)))?;
-        let expected = read("expected", expected)?;
+        let expected = read("expected_offset", expected_offset)?;
         let outputs: Vec<Output> = read("records", records)?;
         if outputs.iter().any(|output| output.topic != shared.topic) {
             return Err(invalid("records", &format!("be for the topic {}", shared.topic)));
@@ -60,7 +64,7 @@ impl Appender {
         let records: Vec<ProducerRecord> = outputs.into_iter().map(|it| it.record).collect();
         Call::spawn(async move {
             for record in &records {
-                shared.timing.check(&shared.topic, record).await?;
+                shared.time_headers.check(&shared.topic, record).await?;
             }
             let append = Box::pin(shared.appender.append(partition, expected, &records));
             let outcome = within(timeout, "append the records", Effect::Possible, append).await?;

@@ -23,7 +23,7 @@ use crate::runtime::Local;
 use crate::security::Security;
 use crate::session::Session;
 use crate::target::Target;
-use crate::timing::Timing;
+use crate::time_headers::TimeHeaderCheck;
 use crate::transaction::TransactionalProducer;
 use crate::worker::{Stopping, Worker};
 
@@ -58,7 +58,7 @@ impl Client {
             Ok((outgoing(value, options)?, options.or("timeout", Duration::from_secs(30))?))
         })?;
         self.call(|client| async move {
-            Timing::new(&client).check(&topic, &record).await?;
+            TimeHeaderCheck::new(&client).check(&topic, &record).await?;
             client.request(&topic, record, timeout).await.map(answer)
         })
     }
@@ -84,7 +84,7 @@ impl Client {
         let options = Options::parse(options, producing)?;
         self.call(|client| async move {
             let producer = client.producer(&topic, options).await?;
-            Ok(Producer::new(Target::One(producer), topic, Timing::new(&client)))
+            Ok(Producer::new(Target::One(producer), topic, TimeHeaderCheck::new(&client)))
         })
     }
 
@@ -94,7 +94,7 @@ impl Client {
         let options = Options::parse(options, producing)?;
         self.call(|client| async move {
             let producer = Target::Many(client.multi_producer(options)?);
-            Ok(Producer::new(producer, String::new(), Timing::new(&client)))
+            Ok(Producer::new(producer, String::new(), TimeHeaderCheck::new(&client)))
         })
     }
 
@@ -191,7 +191,7 @@ impl Client {
         let leaving = leaving(&options);
         self.call(|client| async move {
             let pipeline = client.pipeline(&group, topics, options).await?;
-            Ok(Pipeline::new(pipeline, max_records, leaving, Timing::new(&client)))
+            Ok(Pipeline::new(pipeline, max_records, leaving, TimeHeaderCheck::new(&client)))
         })
     }
 

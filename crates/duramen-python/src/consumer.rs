@@ -295,13 +295,15 @@ impl Consumer {
 impl Consumer {
     /// Begins a loop, and returns its number.
     fn begin(&self, max_records: &Any<'_>, timeout: &Any<'_>) -> PyResult<u64> {
-        let limits = (batch_size(read("max_records", max_records)?)?, read("timeout", timeout)?);
+        let max_records = batch_size(read("max_records", max_records)?)?;
+        let timeout = read("timeout", timeout)?;
         let shared = self.open()?;
         let mut state = lock(&shared.state);
         while let Some(unfinished) = state.returned.pop() {
             state.waiting.push_front(unfinished);
         }
-        (state.max_records, state.timeout) = limits;
+        state.max_records = max_records;
+        state.timeout = timeout;
         state.newest_loop += 1;
         state.idling = None;
         shared.waker.wake();

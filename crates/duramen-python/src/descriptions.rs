@@ -157,7 +157,7 @@ description!(Metrics(it: sdk::ClientMetrics) {
 
 description!(Cluster(cluster: sdk::ClusterDescription) {
     id: String = cluster.id.to_string(),
-    level: u32 = cluster.level,
+    feature_level: u32 = cluster.level,
     controller: Option<u64> = cluster.controller.map(NodeId::get),
     nodes: Vec<Node> = cluster.nodes.into_iter().map(Into::into).collect(),
 });

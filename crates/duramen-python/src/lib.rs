@@ -25,7 +25,7 @@ mod security;
 mod session;
 mod source;
 mod target;
-mod timing;
+mod time_headers;
 mod transaction;
 mod worker;
 

@@ -9,7 +9,7 @@ use pyo3::types::{PyDict, PyString, PyTuple};
 use crate::arguments::{Any, Argument, Keywords, Options, read, wrong_type};
 use crate::descriptions::{Reply, Time, class};
 use crate::record::{HeaderPairs, header_pairs, keywords, outgoing, repr};
-use crate::timing::Timing;
+use crate::time_headers::TimeHeaderCheck;
 
 /// A record that a pipeline or a worker stores exactly once.
 #[pyclass(frozen, eq, module = "duramen")]
@@ -93,12 +93,15 @@ enum Kind {
 
 impl Outcome {
     /// Fails if a queue could not read the delay of an output.
-    pub(crate) async fn into_settled(self, timing: &Timing) -> Result<Settled, ClientError> {
+    pub(crate) async fn into_settled(
+        self,
+        time_headers: &TimeHeaderCheck,
+    ) -> Result<Settled, ClientError> {
         match self.0 {
             Kind::Done { outputs, reply } => {
                 let mut done = Settled::done();
                 for Output { topic, record } in outputs {
-                    timing.check(&topic, &record).await?;
+                    time_headers.check(&topic, &record).await?;
                     done = done.send(topic, record);
                 }
                 if let Some(reply) = reply {

@@ -19,7 +19,7 @@ use crate::idle::{Check, Idle};
 use crate::outcome::Output;
 use crate::record::Record;
 use crate::runtime::Local;
-use crate::timing::Timing;
+use crate::time_headers::TimeHeaderCheck;
 
 const CLOSED: ClientError = ClientError::Closed { what: "pipeline" };
 
@@ -50,7 +50,7 @@ struct Shared {
 /// The task's ends of the channels.
 struct Server {
     max_records: usize,
-    timing: Timing,
+    time_headers: TimeHeaderCheck,
     batches: mpsc::Sender<Batch>,
     questions: mpsc::Receiver<oneshot::Sender<Check>>,
 }
@@ -60,12 +60,12 @@ impl Pipeline {
         mut pipeline: sdk::Pipeline,
         max_records: usize,
         leaving: Leaving,
-        timing: Timing,
+        time_headers: TimeHeaderCheck,
     ) -> Self {
         let (sender, batches) = mpsc::channel(1);
         let (questions, asked) = mpsc::channel(1);
         let (closed, mut closing) = watch::channel(false);
-        let server = Server { max_records, timing, batches: sender, questions: asked };
+        let server = Server { max_records, time_headers, batches: sender, questions: asked };
         let task = Tasks::real().request("python-pipeline", async move {
             tokio::select! {
                 biased;
@@ -145,7 +145,7 @@ impl Server {
         };
         let mut checked = Vec::with_capacity(outputs.len());
         for Output { topic, record } in outputs {
-            self.timing.check(&topic, &record).await?;
+            self.time_headers.check(&topic, &record).await?;
             checked.push((topic, record));
         }
         batch.commit(checked).await

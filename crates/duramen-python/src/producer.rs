@@ -17,7 +17,7 @@ use crate::log;
 use crate::record::{add_queue_headers, outgoing};
 use crate::runtime::Local;
 use crate::target::Target;
-use crate::timing::Timing;
+use crate::time_headers::TimeHeaderCheck;
 
 const STORE: &str = "store the record";
 
@@ -32,7 +32,7 @@ struct Shared {
     producer: Target,
     /// Empty in a producer for many topics.
     topic: String,
-    timing: Timing,
+    time_headers: TimeHeaderCheck,
     batches: Mutex<Batches>,
 }
 
@@ -114,7 +114,7 @@ impl Shared {
         topic: &str,
         record: ProducerRecord,
     ) -> Result<sdk::Delivery, ClientError> {
-        self.timing.check(topic, &record).await?;
+        self.time_headers.check(topic, &record).await?;
         self.producer.send(topic, record).await
     }
 }
@@ -135,8 +135,13 @@ impl Drop for Awaited<'_> {
 }
 
 impl Producer {
-    pub(crate) fn new(producer: Target, topic: String, timing: Timing) -> Self {
-        Self(Local::new(Arc::new(Shared { producer, topic, timing, batches: Mutex::default() })))
+    pub(crate) fn new(producer: Target, topic: String, time_headers: TimeHeaderCheck) -> Self {
+        Self(Local::new(Arc::new(Shared {
+            producer,
+            topic,
+            time_headers,
+            batches: Mutex::default(),
+        })))
     }
 }
 
@@ -172,7 +177,7 @@ impl Producer {
                 Ok((add_queue_headers(record, options)?, options.get("timeout")?))
             })?;
         }
-        if shared.timing.passes(&record) && !log::is_pending() {
+        if shared.time_headers.passes(&record) && !log::is_pending() {
             match shared.producer.try_send(topic, &record) {
                 Ok(delivery) => return Ok(Sent::Accepted(shared.track(topic, delivery))),
                 // The topic or the partition may be new.

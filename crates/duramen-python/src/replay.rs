@@ -84,6 +84,10 @@ impl Range {
         if self.since.has_offsets() || self.until.has_offsets() {
             let selected = self.select(client, topic).await?;
             selected.check_start_retained()?;
+            // Programs rely on an empty result for a single deleted end.
+            if let Limit::Each(_) = self.until {
+                selected.check_end_retained()?;
+            }
             options = options.offsets(&selected.ranges());
         } else {
             options.partitions = self.partitions;

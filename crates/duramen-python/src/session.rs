@@ -13,7 +13,7 @@ use crate::error::invalid;
 use crate::outcome::Outcome;
 use crate::record::{Leased, Message};
 use crate::runtime::Local;
-use crate::timing::Timing;
+use crate::time_headers::TimeHeaderCheck;
 
 const CLOSED: ClientError = ClientError::Closed { what: "session" };
 
@@ -24,7 +24,7 @@ struct Shared {
     queue: Arc<str>,
     key: Bytes,
     session: tokio::sync::Mutex<Option<QueueSession>>,
-    timing: Timing,
+    time_headers: TimeHeaderCheck,
 }
 
 impl Session {
@@ -42,8 +42,9 @@ impl Session {
         };
         let session = session.ok_or_else(|| try_later(obstacle))?;
         let key = session.key().clone();
-        let timing = Timing::new(&client);
-        let shared = Shared { queue: queue.into(), key, session: Some(session).into(), timing };
+        let time_headers = TimeHeaderCheck::new(&client);
+        let shared =
+            Shared { queue: queue.into(), key, session: Some(session).into(), time_headers };
         Ok(Self(Local::new(Arc::new(shared))))
     }
 }
@@ -84,7 +85,7 @@ impl Session {
             receipt.ok_or_else(|| invalid("message", "come from this session, not be a copy"))?;
         let shared = Arc::clone(self.0.get()?);
         Call::shielded(async move {
-            let settlement = receipt.settled(outcome.into_settled(&shared.timing).await?);
+            let settlement = receipt.settled(outcome.into_settled(&shared.time_headers).await?);
             let mut session = shared.session.lock().await;
             match session.as_mut().ok_or(CLOSED)?.settle(vec![settlement]).await?.pop() {
                 Some(SettleResult::Accepted | SettleResult::AlreadyEnded) => Ok(NONE),

@@ -17,14 +17,14 @@ use crate::error::convert;
 use crate::pipeline::{Ending, Pipeline};
 use crate::record::outgoing;
 use crate::runtime::{Local, spawn};
-use crate::timing::Timing;
+use crate::time_headers::TimeHeaderCheck;
 
 #[pyclass(frozen, module = "duramen._native")]
 pub(crate) struct TransactionalProducer(Local<Opened>);
 
 struct Opened {
     producer: sdk::TransactionalProducer,
-    timing: Arc<Timing>,
+    time_headers: Arc<TimeHeaderCheck>,
     is_closed: AtomicBool,
 }
 
@@ -35,8 +35,8 @@ impl TransactionalProducer {
         options: TransactionOptions,
     ) -> Result<Self, ClientError> {
         let producer = client.transactional_producer(&id, options).await?;
-        let timing = Arc::new(Timing::new(&client));
-        Ok(Self(Local::new(Opened { producer, timing, is_closed: AtomicBool::new(false) })))
+        let time_headers = Arc::new(TimeHeaderCheck::new(&client));
+        Ok(Self(Local::new(Opened { producer, time_headers, is_closed: AtomicBool::new(false) })))
     }
 }
 
@@ -49,11 +49,11 @@ impl TransactionalProducer {
             return Err(convert(ClientError::Closed { what: "producer" }));
         }
         let producer = opened.producer.clone();
-        let timing = Arc::clone(&opened.timing);
+        let time_headers = Arc::clone(&opened.time_headers);
         Call::spawn(async move {
             let transaction = Arc::new(Mutex::new(producer.begin().await?));
             let is_ending = AtomicBool::new(false);
-            Ok(Transaction(Local::new(Begun { transaction, timing, is_ending })))
+            Ok(Transaction(Local::new(Begun { transaction, time_headers, is_ending })))
         })
     }
 
@@ -75,7 +75,7 @@ pub(crate) struct Transaction(Local<Begun>);
 
 struct Begun {
     transaction: Arc<Mutex<sdk::Transaction>>,
-    timing: Arc<Timing>,
+    time_headers: Arc<TimeHeaderCheck>,
     /// Whether the program has asked for a commit or an abort.
     is_ending: AtomicBool,
 }
@@ -101,10 +101,10 @@ impl Transaction {
         let record = Options::parse(options, |options| outgoing(value, options))?;
         let begun = self.0.get()?;
         let transaction = Arc::clone(&begun.transaction);
-        let timing = Arc::clone(&begun.timing);
+        let time_headers = Arc::clone(&begun.time_headers);
         Ok(Call::inline(async move {
             let mut transaction = transaction.lock().await;
-            timing.check(&topic, &record).await?;
+            time_headers.check(&topic, &record).await?;
             transaction.send(&topic, &record).await.map(|()| NONE)
         }))
     }
@@ -135,11 +135,14 @@ impl Transaction {
         Ok(call)
     }
 
-    /// Aborts the transaction. Returns `False` if an earlier commit has succeeded.
+    /// Aborts the transaction. Returns "committed" if an earlier commit has succeeded.
     fn abort(&self) -> PyResult<Call> {
         let transaction = self.for_ending()?;
         Call::spawn(async move {
-            Ok(transaction.lock().await.abort().await? == TransactionOutcome::Aborted)
+            match transaction.lock().await.abort().await? {
+                TransactionOutcome::Committed => Ok("committed"),
+                TransactionOutcome::Aborted => Ok("aborted"),
+            }
         })
     }
 

@@ -20,7 +20,7 @@ use crate::error::convert;
 use crate::outcome::Outcome;
 use crate::record::Leased;
 use crate::runtime::Local;
-use crate::timing::Timing;
+use crate::time_headers::TimeHeaderCheck;
 
 #[pyclass(frozen, module = "duramen._native")]
 pub(crate) struct Worker(Local<Arc<Shared>>);
@@ -53,7 +53,7 @@ struct Relay {
     overdue: mpsc::Sender<u64>,
     numbers: AtomicU64,
     limit: Duration,
-    timing: Timing,
+    time_headers: TimeHeaderCheck,
 }
 
 /// Reports an attempt as overdue unless Python has ended it. The worker may cancel its handler.
@@ -88,7 +88,7 @@ impl Relay {
         watch.has_ended = outcome.is_ok();
         drop(watch);
         match outcome {
-            Ok(Ok(outcome)) => Ok(outcome.into_settled(&self.timing).await?),
+            Ok(Ok(outcome)) => Ok(outcome.into_settled(&self.time_headers).await?),
             Ok(Err(_)) => Ok(Settled::release()),
             Err(_) => Ok(Settled::retry("the handler timed out")),
         }
@@ -108,9 +108,9 @@ impl Worker {
         // `offer` waits up to twice for the limit, and has to end before the worker cancels it.
         let limit = options.handler_timeout;
         let options = options.handler_timeout(limit * 3);
-        let timing = Timing::new(client);
+        let time_headers = TimeHeaderCheck::new(client);
         let numbers = AtomicU64::new(0);
-        let relay = Arc::new(Relay { offers, overdue: report, numbers, limit, timing });
+        let relay = Arc::new(Relay { offers, overdue: report, numbers, limit, time_headers });
         let handler = move |message| Arc::clone(&relay).offer(message);
         let worker = client.queue(queue).work(options, handler)?;
         let (stopped, mut asked) = watch::channel(false);

@@ -140,13 +140,13 @@ fn append(record: Record) -> AppendRequest {
     message!(AppendRequest: produce = produce(record), expected_offset = 0_u64)
 }
 
-/// Returns a producer that the coordinator has not issued.
-fn unknown_producer() -> TransactionProducer {
-    message!(TransactionProducer: transactional_id = "bank", producer_id = u64::from(u32::MAX))
+/// Returns a handle that the coordinator has not issued.
+fn unknown_handle() -> TransactionHandle {
+    message!(TransactionHandle: transactional_id = "bank", producer_id = u64::from(u32::MAX))
 }
 
 fn add_records(record: Record) -> AddRecordsRequest {
-    message!(AddRecordsRequest: producer = unknown_producer(), produce = produce(record))
+    message!(AddRecordsRequest: handle = unknown_handle(), produce = produce(record))
 }
 
 fn fetch() -> FetchRequest {

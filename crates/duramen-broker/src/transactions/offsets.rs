@@ -96,7 +96,7 @@ impl Transactions {
         self.gate.admit(session, Operation::Write, id)?;
         let led = self.groups.group_led(session, Operation::Read, group).await?;
         led.shard.require(FeatureLevel::FIVE)?;
-        led.local.authorize_topics(session, Operation::Read, topics.into_iter())?;
+        led.local.authorize_topics(session, Operation::Read, topics)?;
         let participant = shard_of(&led.local, group.as_str())?;
         let transaction = self.join(&led.local, membership, participant).await?;
         Ok((led, transaction))

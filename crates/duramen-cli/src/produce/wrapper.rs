@@ -59,8 +59,10 @@ impl Wrapper {
 
     /// Takes the end of the input. Several objects are records, even if they contain arrays.
     pub(super) fn finish(&self) {
+        if self.values != 1 {
+            return;
+        }
         match (&self.with_records, &self.with_values) {
-            _ if self.values != 1 => {}
             (Some(name), _) if !self.expects_array => warn(name),
             (None, Some(name)) if self.expects_array => warn(name),
             _ => {}

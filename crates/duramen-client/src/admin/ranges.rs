@@ -1,4 +1,5 @@
-//! Selects ranges of offsets, and checks them against a topic's partitions.
+//! Selects ranges of offsets, and checks them against a topic's partitions. Only the command and the
+//! Python SDK use the types of this file, so they are hidden and may change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, Range, RangeBounds};
@@ -200,7 +201,7 @@ impl SelectedOffsets {
 }
 
 impl Admin {
-    /// Rejects a selection that no record can be in. A start at the end of a partition is valid,
+    /// Checks a selection against the topic's partitions. A start at the end of one is valid,
     /// because a repeated job may have nothing to do. A start for several partitions needs only one
     /// of them. Deleted records are no error here, because a resumed job may be past them.
     ///
@@ -209,6 +210,7 @@ impl Admin {
     /// [`ClientError::InvalidOption`] if a range ends before it starts, or is for a partition that
     /// is not selected; [`ClientError::UnknownTopic`], [`ClientError::UnknownPartition`], or a
     /// timeout.
+    #[doc(hidden)]
     pub async fn select_offsets(
         &self,
         topic: &str,
@@ -236,11 +238,12 @@ impl Admin {
         Ok(selected)
     }
 
-    /// Returns the [part of each range](SelectedOffsets::ranges) that exists now, for
-    /// [`ConsumerOptions::offsets`](crate::ConsumerOptions::offsets).
+    /// Returns the part of each range that exists now, for
+    /// [`ConsumerOptions::offsets`](crate::ConsumerOptions::offsets). A range without a start begins
+    /// at the first retained record. An end after that of the partition is cut.
     ///
     /// # Errors
-    /// [`ClientError::OffsetOutOfRange`] if a partition does not have its start;
+    /// [`ClientError::OffsetOutOfRange`] if a partition lacks its start, or all of its range;
     /// [`ClientError::InvalidOption`] if a range ends before it starts;
     /// [`ClientError::UnknownTopic`], [`ClientError::UnknownPartition`], or a timeout.
     pub async fn resolve_offsets<R: RangeBounds<Offset>>(
@@ -251,6 +254,7 @@ impl Admin {
         let selection = selection(wanted(offsets)?);
         let selected = self.select_offsets(topic, &selection).await?;
         selected.check_start_retained()?;
+        selected.check_end_retained()?;
         Ok(selected.ranges())
     }
 
@@ -328,6 +332,7 @@ mod tests {
         let OffsetSelection { from, to, .. } = selection([(partition, (start, end))].into());
         let selected = select(&[(10, 20)], from, to).map_err(|error| error.to_string())?;
         selected.check_start_retained().map_err(|error| error.to_string())?;
+        selected.check_end_retained().map_err(|error| error.to_string())?;
         let range = &selected.ranges()[&partition];
         Ok(range.start.get()..range.end.get())
     }
@@ -365,7 +370,6 @@ mod tests {
         assert_eq!(resolved(12..=14), Ok(12..15));
         assert_eq!(resolved(12..=u64::MAX), Ok(12..20));
         assert_eq!(resolved(20..), Ok(20..20));
-        assert_eq!(resolved(..5), Ok(10..10));
     }
 
     #[test]
@@ -373,6 +377,7 @@ mod tests {
         let text = "offset 21 of t-0 is out of range: the partition starts at 10 and ends at 20";
         assert_eq!(resolved(21..), Err(text.to_owned()));
         assert_eq!(resolved(9..15), Err(text.replace("21", "9")));
+        assert_eq!(resolved(..5), Err(text.replace("21", "5")));
         let reversed = resolved(Range { start: 15, end: 12 });
         assert!(reversed.unwrap_err().contains("must not end before it starts"));
     }

@@ -7,7 +7,7 @@ use duramen_proto::v1::{self, ErrorCode, append_response};
 use duramen_types::Offset;
 
 use super::AppendOutcome;
-use crate::cluster::LeaderCall;
+use crate::cluster::{LeaderCall, Node};
 use crate::failure::Failure;
 use crate::retry::Attempts;
 use crate::{ClientError, ErrorKind};
@@ -17,15 +17,15 @@ use crate::{ClientError, ErrorKind};
 const RETRY_TIME: Duration = Duration::from_mins(2);
 
 /// One batch with its condition.
-pub(super) struct Call<'a> {
-    pub(super) batch: LeaderCall<'a>,
+pub(super) struct Append<'a> {
+    pub(super) call: LeaderCall<'a>,
     pub(super) expected: Offset,
 }
 
-impl Call<'_> {
+impl Append<'_> {
     /// Returns the outcome. An error has the kind `UnknownOutcome` if any attempt may be stored.
     pub(super) async fn run(self) -> Result<AppendOutcome, ClientError> {
-        let allowed = self.batch.cluster.options.request_timeout.min(RETRY_TIME);
+        let allowed = self.call.cluster.options.request_timeout.min(RETRY_TIME);
         let mut attempts = Attempts::new("append", allowed);
         match self.send(&mut attempts).await {
             Ok(response) => outcome(&response),
@@ -38,25 +38,25 @@ impl Call<'_> {
 
     async fn send(&self, attempts: &mut Attempts) -> Result<v1::AppendResponse, ClientError> {
         let expected_offset = Some(self.expected.get());
-        let sending = self.batch.send(attempts, |node, produce| {
+        let append = |node: Arc<Node>, produce| {
             let request = v1::AppendRequest { produce: Some(produce), expected_offset };
             async move { node.log().append(request).await }
-        });
-        sending.await?.map_err(|failure| self.error(failure))
+        };
+        self.call.send(attempts, append, |failure| self.error(failure)).await
     }
 
     fn error(&self, failure: Failure) -> ClientError {
         match failure {
             Failure::Refused(error) if error.code() == ErrorCode::OffsetOutOfRange => {
                 ClientError::OffsetOutOfRange {
-                    topic: Arc::clone(&self.batch.topic.name),
-                    partition: self.batch.partition,
+                    topic: Arc::clone(&self.call.topic.name),
+                    partition: self.call.partition,
                     offset: self.expected,
                     log_start_offset: error.log_start_offset.map(Offset::new),
                     high_watermark: error.high_watermark.map(Offset::new),
                 }
             }
-            failure => self.batch.topic.error(self.batch.partition, failure),
+            failure => self.call.topic.error(self.call.partition, failure),
         }
     }
 }

@@ -22,15 +22,13 @@ pub(crate) struct LeaderCall<'a> {
 }
 
 impl LeaderCall<'_> {
-    /// Returns the response, or the failure that no retry can change.
-    ///
-    /// # Errors
-    /// The attempts are used up, or the topic was re-created.
+    /// Returns the response. `explain` converts a failure that no retry can change.
     pub(crate) async fn send<T, F>(
         &self,
         attempts: &mut Attempts,
         call: impl Fn(Arc<Node>, v1::ProduceRequest) -> F,
-    ) -> Result<Result<T, Failure>, ClientError>
+        explain: impl FnOnce(Failure) -> ClientError,
+    ) -> Result<T, ClientError>
     where
         F: Future<Output = Result<tonic::Response<T>, Status>>,
     {
@@ -41,8 +39,9 @@ impl LeaderCall<'_> {
             let deadline = attempts.attempt_deadline();
             let calling = call(Arc::clone(&node), self.request(deadline));
             let failure = match attempt_until(deadline, &node, calling).await {
+                Ok(response) => return Ok(response),
                 Err(failure) if failure.is_transient() => failure,
-                answer => return Ok(answer),
+                Err(failure) => return Err(explain(failure)),
             };
             let knows_leader =
                 failure.is_about_load() || cluster.follow_redirect(topic, partition, &failure);

@@ -169,3 +169,29 @@ async fn read(
     tracing::debug!(address = %node.address(), ?failure, "produce stream ended");
     pending.end(&failure);
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::runtime::{Builder, Runtime};
+
+    use crate::fake::Fake;
+    use crate::{ProducerOptions, ProducerRecord};
+
+    #[test]
+    fn client_produces_in_one_runtime_after_another() {
+        let server = Runtime::new().unwrap();
+        let fake = server.block_on(Fake::with_topic(1, 1));
+        let client = server.block_on(fake.client());
+        for value in ["first", "second"] {
+            let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+            let producing = async {
+                let producer = client.producer("t", ProducerOptions::default()).await.unwrap();
+                drop(producer.send(ProducerRecord::new(value)).await.unwrap());
+                producer.close().await.unwrap();
+            };
+            let patience = fake.options().request_timeout;
+            runtime.block_on(async { tokio::time::timeout(patience, producing).await }).unwrap();
+        }
+        assert_eq!(fake.values(0), ["first", "second"]);
+    }
+}

@@ -468,7 +468,8 @@ impl Fetcher {
         progress.next = found.get(&partition).map_or(progress.next, |found| found.offset);
         self.slot.jumped(progress.session, from, progress.next);
         if !moved {
-            let (topic, to) = (&self.topic.name, progress.next);
+            let topic = &self.topic.name;
+            let to = progress.next;
             tracing::warn!("{topic}-{partition} has no offset {from}; continuing at {to}");
         }
         Ok(())

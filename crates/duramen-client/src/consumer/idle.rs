@@ -77,7 +77,7 @@ mod tests {
     use futures::FutureExt as _;
 
     use crate::fake::Fake;
-    use crate::{Compression, ConsumerOptions, PartitionId};
+    use crate::{Compression, ConsumerOptions, Offset, PartitionId};
 
     #[tokio::test(start_paused = true)]
     async fn consumer_is_idle_only_after_its_last_record() {
@@ -92,6 +92,21 @@ mod tests {
             consumer.next().await.unwrap().unwrap();
         }
         assert!(consumer.next().now_or_never().is_none());
+        assert!(consumer.is_idle().await.unwrap());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn consumer_is_not_idle_before_its_end() {
+        let fake = Fake::in_memory(1, 1).await;
+        fake.store(0, &["a"], Compression::None);
+        let options = ConsumerOptions::default().until(PartitionId::new(0), Offset::new(2));
+        let mut consumer = fake.client().await.consumer("t", options).await.unwrap();
+        consumer.next().await.unwrap().unwrap();
+        assert!(consumer.next().now_or_never().is_none());
+        assert!(!consumer.is_idle().await.unwrap());
+        fake.store(0, &["b"], Compression::None);
+        consumer.next().await.unwrap().unwrap();
+        assert!(consumer.next().await.is_none());
         assert!(consumer.is_idle().await.unwrap());
     }
 }

@@ -45,17 +45,17 @@ struct Shared {
 struct Topics {
     producers: BTreeMap<String, Producer>,
     /// The topics whose first records still wait.
-    gates: BTreeMap<String, Weak<Gate>>,
+    lookups: BTreeMap<String, Weak<Lookup>>,
     is_closed: bool,
 }
 
 /// Keeps the order of the records that wait for one lookup. Holds the lookup's error.
-type Gate = tokio::sync::Mutex<Option<ClientError>>;
+type Lookup = tokio::sync::Mutex<Option<ClientError>>;
 
 /// How a record gets to the producer of its topic.
-enum Way {
-    Direct(Producer),
-    Through(Arc<Gate>),
+enum Route {
+    Ready(Producer),
+    AfterLookup(Arc<Lookup>),
 }
 
 impl Topics {
@@ -72,17 +72,17 @@ impl Topics {
         Ok(Some(producer))
     }
 
-    fn way(&mut self, topic: &str) -> Result<Way, ClientError> {
-        if let Some(gate) = self.gates.get(topic).and_then(Weak::upgrade) {
-            return Ok(Way::Through(gate));
+    fn route(&mut self, topic: &str) -> Result<Route, ClientError> {
+        if let Some(lookup) = self.lookups.get(topic).and_then(Weak::upgrade) {
+            return Ok(Route::AfterLookup(lookup));
         }
         if let Some(producer) = self.known(topic)? {
-            return Ok(Way::Direct(producer));
+            return Ok(Route::Ready(producer));
         }
-        self.gates.retain(|_, gate| gate.strong_count() > 0);
-        let gate = Arc::default();
-        self.gates.insert(topic.to_owned(), Arc::downgrade(&gate));
-        Ok(Way::Through(gate))
+        self.lookups.retain(|_, lookup| lookup.strong_count() > 0);
+        let lookup = Arc::default();
+        self.lookups.insert(topic.to_owned(), Arc::downgrade(&lookup));
+        Ok(Route::AfterLookup(lookup))
     }
 
     fn add(&mut self, topic: &str, producer: Producer) -> Result<(), ClientError> {
@@ -126,10 +126,10 @@ impl MultiProducer {
     /// # Errors
     /// Those of that method, and of [`Client::producer`].
     pub async fn send(&self, topic: &str, record: ProducerRecord) -> Result<Delivery, ClientError> {
-        let way = lock(&self.0.topics).way(topic)?;
-        match way {
-            Way::Direct(producer) => producer.send(record).await,
-            Way::Through(gate) => Box::pin(self.send_in_turn(&gate, topic, record)).await,
+        let route = lock(&self.0.topics).route(topic)?;
+        match route {
+            Route::Ready(producer) => producer.send(record).await,
+            Route::AfterLookup(lookup) => Box::pin(self.send_in_turn(&lookup, topic, record)).await,
         }
     }
 
@@ -152,10 +152,10 @@ impl MultiProducer {
     /// # Errors
     /// Those of that method. [`ClientError::BufferFull`] also until a `send` has looked up the topic.
     pub fn try_send(&self, topic: &str, record: &ProducerRecord) -> Result<Delivery, ClientError> {
-        let way = lock(&self.0.topics).way(topic)?;
-        match way {
-            Way::Direct(producer) => producer.try_send(record),
-            Way::Through(_) => Err(ClientError::BufferFull),
+        let route = lock(&self.0.topics).route(topic)?;
+        match route {
+            Route::Ready(producer) => producer.try_send(record),
+            Route::AfterLookup(_) => Err(ClientError::BufferFull),
         }
     }
 
@@ -209,11 +209,11 @@ impl MultiProducer {
 
     async fn send_in_turn(
         &self,
-        gate: &Gate,
+        lookup: &Lookup,
         topic: &str,
         record: ProducerRecord,
     ) -> Result<Delivery, ClientError> {
-        let mut failure = gate.lock().await;
+        let mut failure = lookup.lock().await;
         if let Some(error) = &*failure {
             return Err(error.clone());
         }
@@ -221,7 +221,7 @@ impl MultiProducer {
             Ok(producer) => producer.send(record).await,
             Err(error) => {
                 // Only the records that already wait share this error.
-                lock(&self.0.topics).gates.remove(topic);
+                lock(&self.0.topics).lookups.remove(topic);
                 *failure = Some(error.clone());
                 Err(error)
             }

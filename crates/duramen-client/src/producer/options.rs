@@ -43,6 +43,14 @@ pub struct ProducerOptions {
     pub position: Option<ProducerPosition>,
 }
 
+pub(crate) const fn check_compression(compression: Compression) -> Result<(), ClientError> {
+    if compression.is_writable() {
+        return Ok(());
+    }
+    let rule = "needs the codec's feature of duramen-client: `gzip`, `lz4`, `snappy` or `zstd`";
+    Err(ClientError::InvalidOption { option: "compression", rule })
+}
+
 /// The position at which an idempotent producer continues. The sequence numbers of a partition
 /// count the records that the producer has stored there, so the last batch in the partition tells
 /// how many there are.
@@ -88,8 +96,7 @@ impl ProducerOptions {
         let check = |ok: bool, option, rule| {
             if ok { Ok(()) } else { Err(ClientError::InvalidOption { option, rule }) }
         };
-        let rule = "needs the codec's feature of duramen-client: `gzip`, `lz4`, `snappy` or `zstd`";
-        check(self.compression.is_writable(), "compression", rule)?;
+        check_compression(self.compression)?;
         let sizes = 1..=limits::BATCH_BYTES_LIMIT;
         check(sizes.contains(&self.batch_bytes), "batch_bytes", "from 1 to 16 MiB")?;
         let sizes = 1..=limits::RECORD_BYTES_LIMIT;

@@ -10,10 +10,10 @@ use tokio::sync::OwnedMutexGuard;
 
 use super::session::{Outcome, Session, is_fenced};
 use super::writes::Writes;
-use super::{TransactionOutcome, TransactionalProducer, without_effect};
+use super::{TransactionOutcome, TransactionalProducer};
 use crate::admin::groups::in_requests;
 use crate::group::is_member_fenced;
-use crate::retry::Attempts;
+use crate::retry::{Attempts, without_effect};
 use crate::{BatchOutcome, ClientError, ErrorKind, GroupOffset, PipelineBatch, ProducerRecord};
 
 const TIMED_OUT: ClientError =

@@ -10,9 +10,9 @@ use duramen_proto::v1::{self, ErrorCode};
 use tokio::sync::SetOnce;
 use tokio::time::Instant;
 
-use super::{TransactionOutcome, without_effect};
+use super::TransactionOutcome;
 use crate::cluster::PinnedTopic;
-use crate::retry::Attempts;
+use crate::retry::{Attempts, without_effect};
 use crate::{Client, ClientError, ProducerOptions, limits};
 
 /// Receives the outcome of a transaction from the call that learns it.
@@ -38,7 +38,7 @@ struct Unsettled {
 #[derive(Debug)]
 pub(super) struct Session {
     client: Client,
-    producer: v1::TransactionProducer,
+    handle: v1::TransactionHandle,
     unsettled: Option<Unsettled>,
     targets: BTreeMap<String, Arc<Target>>,
 }
@@ -54,8 +54,8 @@ impl Session {
             let request = v1::InitTransactionsRequest { transactional_id, timeout_ms };
             async move { node.transactions().init_transactions(request).await }
         });
-        let producer = required(call.await.map_err(without_effect)?.producer)?;
-        Ok(Self { client, producer, unsettled: None, targets: BTreeMap::new() })
+        let handle = required(call.await.map_err(without_effect)?.handle)?;
+        Ok(Self { client, handle, unsettled: None, targets: BTreeMap::new() })
     }
 
     /// Begins a transaction. Topics are looked up again from time to time, but never within one,
@@ -84,12 +84,12 @@ impl Session {
         Ok(target)
     }
 
-    /// Returns the producer for a call that adds records or offsets.
-    pub(super) fn producer_for_adding(&mut self) -> v1::TransactionProducer {
+    /// Returns the handle for a call that adds records or offsets.
+    pub(super) fn handle_for_adding(&mut self) -> v1::TransactionHandle {
         if let Some(unsettled) = &mut self.unsettled {
             unsettled.is_sent = true;
         }
-        self.producer.clone()
+        self.handle.clone()
     }
 
     /// Commits the transaction. After `Ok`, its outcome is known, but may be an abort.
@@ -99,12 +99,12 @@ impl Session {
             return Ok(());
         }
         let call = self.client.cluster.call_any_counted(attempts, |node| {
-            let request = v1::CommitTransactionRequest { producer: Some(self.producer.clone()) };
+            let request = v1::CommitTransactionRequest { handle: Some(self.handle.clone()) };
             async move { node.transactions().commit_transaction(request).await }
         });
         match Box::pin(call).await {
             Ok(response) => {
-                self.producer = required(response.next)?;
+                self.handle = required(response.next)?;
                 self.settle(TransactionOutcome::Committed);
                 Ok(())
             }
@@ -122,18 +122,18 @@ impl Session {
         // A changed topic may be the cause.
         self.targets.clear();
         let call = self.client.cluster.call_any("roll back the transaction", |node| {
-            let request = v1::RollBackTransactionRequest { producer: Some(self.producer.clone()) };
-            async move { node.transactions().roll_back_transaction(request).await }
+            let request = v1::RollbackTransactionRequest { handle: Some(self.handle.clone()) };
+            async move { node.transactions().rollback_transaction(request).await }
         });
         let response = match Box::pin(call).await {
             Ok(response) => response,
             Err(error) if is_fenced(&error) => {
-                let transactional_id = self.producer.transactional_id.as_str().into();
+                let transactional_id = self.handle.transactional_id.as_str().into();
                 return Err(ClientError::ProducerReplaced { transactional_id });
             }
             Err(error) => return Err(error),
         };
-        self.producer = required(response.next)?;
+        self.handle = required(response.next)?;
         if response.committed {
             self.settle(TransactionOutcome::Committed);
         } else {
@@ -158,8 +158,6 @@ pub(super) fn is_fenced(error: &ClientError) -> bool {
     error.code() == Some(ErrorCode::ProducerFenced)
 }
 
-fn required(
-    producer: Option<v1::TransactionProducer>,
-) -> Result<v1::TransactionProducer, ClientError> {
-    producer.ok_or(ClientError::Protocol { what: "no transactional producer" })
+fn required(handle: Option<v1::TransactionHandle>) -> Result<v1::TransactionHandle, ClientError> {
+    handle.ok_or(ClientError::Protocol { what: "no handle of a transaction" })
 }

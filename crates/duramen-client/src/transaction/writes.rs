@@ -15,7 +15,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::sync::OwnedMutexGuard;
 
 use super::session::{Session, Target};
-use crate::cluster::{Cluster, LeaderCall, of_group};
+use crate::cluster::{Cluster, LeaderCall, Node, of_group};
 use crate::retry::Attempts;
 use crate::{ClientError, ProducerRecord, limits};
 
@@ -27,7 +27,7 @@ const CALLS_AT_ONCE: usize = 64;
 
 /// The records of a transaction for one partition.
 #[derive(Debug)]
-struct Lane {
+struct PartitionWrites {
     target: Arc<Target>,
     partition: PartitionId,
     batch: BatchBuilder,
@@ -40,7 +40,7 @@ pub(super) struct Writes {
     pub(super) session: OwnedMutexGuard<Session>,
     cluster: Arc<Cluster>,
     compression: Compression,
-    lanes: BTreeMap<TopicPartition, Lane>,
+    partitions: BTreeMap<TopicPartition, PartitionWrites>,
     /// The size of the records that were added since the last flush.
     bytes: usize,
     /// Chooses the partition of the records without a key, so that they keep their order.
@@ -54,7 +54,7 @@ impl Writes {
         compression: Compression,
     ) -> Self {
         let random = u32::try_from(cluster.random().below(1 << 32)).unwrap_or(0);
-        Self { session, cluster, compression, lanes: BTreeMap::new(), bytes: 0, random }
+        Self { session, cluster, compression, partitions: BTreeMap::new(), bytes: 0, random }
     }
 
     pub(super) async fn add(
@@ -71,17 +71,18 @@ impl Writes {
         let target = self.session.target(topic).await?;
         let partition = self.place(&target, record)?;
         let id = TopicPartition { topic: target.topic.id, partition };
-        let batch = self.lanes.get(&id).map(|lane| &lane.batch).filter(|it| !it.is_empty());
+        let batch =
+            self.partitions.get(&id).map(|writes| &writes.batch).filter(|it| !it.is_empty());
         let is_full = batch.is_some_and(|it| it.size_bytes() + bytes > target.batch_bytes);
         if is_full || self.bytes >= BUFFER_BYTES {
             Box::pin(self.flush()).await?;
         }
-        let lane = self.lanes.entry(id).or_insert_with(|| {
+        let writes = self.partitions.entry(id).or_insert_with(|| {
             let batch = BatchBuilder::new(self.compression);
-            Lane { target, partition, batch, sent: Sequence::ZERO }
+            PartitionWrites { target, partition, batch, sent: Sequence::ZERO }
         });
         let timestamp = record.timestamp.unwrap_or_else(|| self.cluster.env.clock.now());
-        lane.batch.append(RecordRef { key, value, timestamp }, record.header_refs())?;
+        writes.batch.append(RecordRef { key, value, timestamp }, record.header_refs())?;
         self.bytes += bytes;
         Ok(())
     }
@@ -104,23 +105,23 @@ impl Writes {
         if self.bytes == 0 {
             return Ok(());
         }
-        let producer = self.session.producer_for_adding();
+        let handle = self.session.handle_for_adding();
         let mut calls = Vec::new();
-        for lane in self.lanes.values_mut().filter(|lane| !lane.batch.is_empty()) {
-            let batch = std::mem::replace(&mut lane.batch, BatchBuilder::new(self.compression));
-            calls.push(lane.send(&self.cluster, &producer, batch));
+        for writes in self.partitions.values_mut().filter(|writes| !writes.batch.is_empty()) {
+            let batch = std::mem::replace(&mut writes.batch, BatchBuilder::new(self.compression));
+            calls.push(writes.send(&self.cluster, &handle, batch));
         }
         futures::stream::iter(calls).buffer_unordered(CALLS_AT_ONCE).try_collect::<()>().await?;
         self.bytes = 0;
         Ok(())
     }
 
-    /// Sends offsets. The request needs no producer yet.
+    /// Sends offsets. The request needs no handle yet.
     pub(super) async fn add_offsets(
         &mut self,
         mut request: v1::AddOffsetsRequest,
     ) -> Result<(), ClientError> {
-        request.producer = Some(self.session.producer_for_adding());
+        request.handle = Some(self.session.handle_for_adding());
         let group: Arc<str> = request.group.as_str().into();
         let mut attempts = Attempts::new("add offsets", self.cluster.options.request_timeout);
         let call = self.cluster.call_coordinator(&mut attempts, &group, |node| {
@@ -135,17 +136,17 @@ impl Writes {
     }
 }
 
-impl Lane {
+impl PartitionWrites {
     async fn send(
         &mut self,
         cluster: &Cluster,
-        producer: &v1::TransactionProducer,
+        handle: &v1::TransactionHandle,
         batch: BatchBuilder,
     ) -> Result<(), ClientError> {
-        let epoch = u16::try_from(producer.producer_epoch)
+        let epoch = u16::try_from(handle.producer_epoch)
             .map_err(|_| ClientError::Protocol { what: "producer epoch is out of range" })?;
         let stamp = ProducerStamp {
-            id: ProducerId::new(producer.producer_id),
+            id: ProducerId::new(handle.producer_id),
             epoch: ProducerEpoch::new(epoch),
             base_sequence: self.sent,
         };
@@ -154,14 +155,13 @@ impl Lane {
         let batch = batch.finish_transactional(stamp)?;
         let call = LeaderCall { cluster, topic, partition: self.partition, batch };
         let mut attempts = Attempts::new("add records", cluster.options.request_timeout);
-        let sending = call.send(&mut attempts, |node, produce| {
-            let producer = Some(producer.clone());
-            let request = v1::AddRecordsRequest { producer, produce: Some(produce) };
+        let add = |node: Arc<Node>, produce| {
+            let request =
+                v1::AddRecordsRequest { handle: Some(handle.clone()), produce: Some(produce) };
             async move { node.transaction_records().add_records(request).await }
-        });
-        match Box::pin(sending).await? {
-            Ok(_) => Ok(()),
-            Err(failure) => Err(topic.error(self.partition, failure)),
-        }
+        };
+        let explain = |failure| topic.error(self.partition, failure);
+        Box::pin(call.send(&mut attempts, add, explain)).await?;
+        Ok(())
     }
 }

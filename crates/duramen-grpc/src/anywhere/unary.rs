@@ -58,7 +58,7 @@ impl Kind {
             | "TransactionService/AddRecords" => Self::Large,
             "TransactionService/InitTransactions"
             | "TransactionService/CommitTransaction"
-            | "TransactionService/RollBackTransaction" => Self::Coordinating,
+            | "TransactionService/RollbackTransaction" => Self::Coordinating,
             "LogService/Append" => Self::Append,
             "LogService/ListOffsets" => Self::Offsets,
             "GroupService/ListGroups" => Self::Groups,

@@ -6119,9 +6119,9 @@ pub mod session_service_client {
         }
     }
 }
-/// Identifies a producer and its current transaction. Pass it on unchanged.
+/// Identifies one transaction of a producer. Pass it on unchanged.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TransactionProducer {
+pub struct TransactionHandle {
     #[prost(string, tag = "1")]
     pub transactional_id: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
@@ -6141,15 +6141,15 @@ pub struct InitTransactionsRequest {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InitTransactionsResponse {
     #[prost(message, optional, tag = "1")]
-    pub producer: ::core::option::Option<TransactionProducer>,
+    pub handle: ::core::option::Option<TransactionHandle>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AddRecordsRequest {
     #[prost(message, optional, tag = "1")]
-    pub producer: ::core::option::Option<TransactionProducer>,
+    pub handle: ::core::option::Option<TransactionHandle>,
     /// `base_sequence` is the number of records that this transaction has added to the partition before.
     /// `producer_id`, `producer_epoch` and `correlation_id` are ignored. Batches must be transactional
-    /// ones of this producer.
+    /// ones with the handle's producer id and epoch.
     #[prost(message, optional, tag = "2")]
     pub produce: ::core::option::Option<ProduceRequest>,
 }
@@ -6162,7 +6162,7 @@ pub struct AddRecordsResponse {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AddOffsetsRequest {
     #[prost(message, optional, tag = "1")]
-    pub producer: ::core::option::Option<TransactionProducer>,
+    pub handle: ::core::option::Option<TransactionHandle>,
     #[prost(string, tag = "2")]
     pub group: ::prost::alloc::string::String,
     /// For a consumer outside the group. Only allowed while the group has no members.
@@ -6180,22 +6180,22 @@ pub struct AddOffsetsResponse {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CommitTransactionRequest {
     #[prost(message, optional, tag = "1")]
-    pub producer: ::core::option::Option<TransactionProducer>,
+    pub handle: ::core::option::Option<TransactionHandle>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CommitTransactionResponse {
     #[prost(message, optional, tag = "1")]
-    pub next: ::core::option::Option<TransactionProducer>,
+    pub next: ::core::option::Option<TransactionHandle>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RollBackTransactionRequest {
+pub struct RollbackTransactionRequest {
     #[prost(message, optional, tag = "1")]
-    pub producer: ::core::option::Option<TransactionProducer>,
+    pub handle: ::core::option::Option<TransactionHandle>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RollBackTransactionResponse {
+pub struct RollbackTransactionResponse {
     #[prost(message, optional, tag = "1")]
-    pub next: ::core::option::Option<TransactionProducer>,
+    pub next: ::core::option::Option<TransactionHandle>,
     /// An earlier CommitTransaction has succeeded, so the transaction has taken effect.
     #[prost(bool, tag = "2")]
     pub committed: bool,
@@ -6212,7 +6212,7 @@ pub mod transaction_service_client {
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
     /// Needs feature level 14. A transaction begins with its first AddRecords or AddOffsets, and ends with
-    /// CommitTransaction or RollBackTransaction. Both return the producer for the next transaction, so a
+    /// CommitTransaction or RollbackTransaction. Both return the handle of the next transaction, so a
     /// delayed call cannot become a part of that one.
     ///
     /// Every call can be repeated unchanged after a timeout or a temporary error. After any other error,
@@ -6286,8 +6286,8 @@ pub mod transaction_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Returns a new producer for a transactional id. The previous one is fenced, and its transaction
-        /// has ended in all partitions and groups.
+        /// Starts a new producer for a transactional id, and returns its first handle. The previous producer
+        /// is fenced, and its transaction has ended in all partitions and groups.
         pub async fn init_transactions(
             &mut self,
             request: impl tonic::IntoRequest<super::InitTransactionsRequest>,
@@ -6393,12 +6393,12 @@ pub mod transaction_service_client {
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Aborts the transaction, unless it has committed. This also succeeds after its timeout.
-        /// PRODUCER_FENCED means that a newer producer has the id, or that it was unused for a week.
-        pub async fn roll_back_transaction(
+        /// PRODUCER_FENCED means that a newer producer has the id, or that the unused id was forgotten.
+        pub async fn rollback_transaction(
             &mut self,
-            request: impl tonic::IntoRequest<super::RollBackTransactionRequest>,
+            request: impl tonic::IntoRequest<super::RollbackTransactionRequest>,
         ) -> std::result::Result<
-            tonic::Response<super::RollBackTransactionResponse>,
+            tonic::Response<super::RollbackTransactionResponse>,
             tonic::Status,
         > {
             self.inner
@@ -6411,14 +6411,14 @@ pub mod transaction_service_client {
                 })?;
             let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
-                "/duramen.v1.TransactionService/RollBackTransaction",
+                "/duramen.v1.TransactionService/RollbackTransaction",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(
                     GrpcMethod::new(
                         "duramen.v1.TransactionService",
-                        "RollBackTransaction",
+                        "RollbackTransaction",
                     ),
                 );
             crate::unary::call(&mut self.inner, req, path, codec).await

@@ -5708,8 +5708,8 @@ pub mod transaction_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with TransactionServiceServer.
     #[async_trait]
     pub trait TransactionService: std::marker::Send + std::marker::Sync + 'static {
-        /// Returns a new producer for a transactional id. The previous one is fenced, and its transaction
-        /// has ended in all partitions and groups.
+        /// Starts a new producer for a transactional id, and returns its first handle. The previous producer
+        /// is fenced, and its transaction has ended in all partitions and groups.
         async fn init_transactions(
             &self,
             request: tonic::Request<crate::v1::InitTransactionsRequest>,
@@ -5743,17 +5743,17 @@ pub mod transaction_service_server {
             tonic::Status,
         >;
         /// Aborts the transaction, unless it has committed. This also succeeds after its timeout.
-        /// PRODUCER_FENCED means that a newer producer has the id, or that it was unused for a week.
-        async fn roll_back_transaction(
+        /// PRODUCER_FENCED means that a newer producer has the id, or that the unused id was forgotten.
+        async fn rollback_transaction(
             &self,
-            request: tonic::Request<crate::v1::RollBackTransactionRequest>,
+            request: tonic::Request<crate::v1::RollbackTransactionRequest>,
         ) -> std::result::Result<
-            tonic::Response<crate::v1::RollBackTransactionResponse>,
+            tonic::Response<crate::v1::RollbackTransactionResponse>,
             tonic::Status,
         >;
     }
     /// Needs feature level 14. A transaction begins with its first AddRecords or AddOffsets, and ends with
-    /// CommitTransaction or RollBackTransaction. Both return the producer for the next transaction, so a
+    /// CommitTransaction or RollbackTransaction. Both return the handle of the next transaction, so a
     /// delayed call cannot become a part of that one.
     ///
     /// Every call can be repeated unchanged after a timeout or a temporary error. After any other error,
@@ -6024,14 +6024,14 @@ pub mod transaction_service_server {
                     };
                     Box::pin(fut)
                 }
-                "/duramen.v1.TransactionService/RollBackTransaction" => {
+                "/duramen.v1.TransactionService/RollbackTransaction" => {
                     #[allow(non_camel_case_types)]
-                    struct RollBackTransactionSvc<T: TransactionService>(pub Arc<T>);
+                    struct RollbackTransactionSvc<T: TransactionService>(pub Arc<T>);
                     impl<
                         T: TransactionService,
-                    > tonic::server::UnaryService<crate::v1::RollBackTransactionRequest>
-                    for RollBackTransactionSvc<T> {
-                        type Response = crate::v1::RollBackTransactionResponse;
+                    > tonic::server::UnaryService<crate::v1::RollbackTransactionRequest>
+                    for RollbackTransactionSvc<T> {
+                        type Response = crate::v1::RollbackTransactionResponse;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
                             tonic::Status,
@@ -6039,12 +6039,12 @@ pub mod transaction_service_server {
                         fn call(
                             &mut self,
                             request: tonic::Request<
-                                crate::v1::RollBackTransactionRequest,
+                                crate::v1::RollbackTransactionRequest,
                             >,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as TransactionService>::roll_back_transaction(
+                                <T as TransactionService>::rollback_transaction(
                                         &inner,
                                         request,
                                     )
@@ -6059,7 +6059,7 @@ pub mod transaction_service_server {
                     let max_encoding_message_size = self.max_encoding_message_size;
                     let inner = self.inner.clone();
                     let fut = async move {
-                        let method = RollBackTransactionSvc(inner);
+                        let method = RollbackTransactionSvc(inner);
                         let codec = crate::unary::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

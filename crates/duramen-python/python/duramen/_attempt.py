@@ -32,7 +32,7 @@ def fail(attempt: Attempt, error: BaseException) -> None:
     log.warning("%s failed", describe(attempt), exc_info=error)
 
 
-def abort(worker: Worker, attempt: Attempt, error: BaseException) -> None:
+def fail_if_caused_by_message(worker: Worker, attempt: Attempt, error: BaseException) -> None:
     """Handles an exception that ends the program. If the message is its cause, it must not end each later run, too."""
     if worker.is_stopped() or isinstance(error, KeyboardInterrupt | GeneratorExit):
         return

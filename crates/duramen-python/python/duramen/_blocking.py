@@ -217,13 +217,13 @@ class Admin(Handle[_native.Admin]):
     alter_queue = method(_native.Admin.alter_queue)
     list_sessions = method(_native.Admin.list_sessions)
     peek_queue = method(_native.Admin.peek_queue)
-    dead_letters = method(_native.Admin.dead_letters)
+    list_dead_letters = method(_native.Admin.list_dead_letters)
     explain_queue = method(_native.Admin.explain_queue)
     cancel_message = method(_native.Admin.cancel_message)
     reset_queue = method(_native.Admin.reset_queue)
     redrive_queue = method(_native.Admin.redrive_queue)
     drop_dead_letters = method(_native.Admin.drop_dead_letters)
-    stop_job = method(_native.Admin.stop_job)
+    stop_queue_job = method(_native.Admin.stop_queue_job)
     delete_queue = method(_native.Admin.delete_queue)
 
 

@@ -4,7 +4,7 @@ import sys
 import threading
 from collections.abc import Callable
 
-from ._attempt import abort, check_hanging, describe, fail, finish
+from ._attempt import fail_if_caused_by_message, check_hanging, describe, fail, finish
 from ._common import log
 from ._native import Attempt, Message, Outcome, Worker
 from ._wait import wait
@@ -86,7 +86,7 @@ class HandlerThreads:
         except _ordinary_errors() as error:
             fail(attempt, error)
         except BaseException as error:
-            abort(self._worker, attempt, error)
+            fail_if_caused_by_message(self._worker, attempt, error)
             raise
         else:
             finish(attempt, outcome)

@@ -4,7 +4,7 @@ import asyncio
 import inspect
 from collections.abc import Awaitable, Callable
 
-from ._attempt import abort, check_hanging, describe, fail, finish
+from ._attempt import fail_if_caused_by_message, check_hanging, describe, fail, finish
 from ._common import log
 from ._native import Attempt, Message, Outcome, Worker
 from ._wait_async import wait
@@ -102,7 +102,7 @@ class HandlerTasks:
                 task.uncancel()
             fail(attempt, error)
         except BaseException as error:
-            abort(self._worker, attempt, error)
+            fail_if_caused_by_message(self._worker, attempt, error)
             raise
         else:
             if not is_async:

@@ -76,7 +76,7 @@ class Cluster:
     """A cluster, as one node sees it."""
 
     id: str
-    level: int
+    feature_level: int
     controller: int | None
     nodes: list[Node] = field(hash=False)
 

@@ -69,10 +69,10 @@ class JsonSchema(_Registered[Any]):
 class Protobuf(_Registered[_T]):
     """Like `Avro`, for the messages of a generated class."""
 
-    def __init__(self, registry: str | Mapping[str, Any], topic: str, kind: type[_T]) -> None:
+    def __init__(self, registry: str | Mapping[str, Any], topic: str, message_type: type[_T]) -> None:
         super().__init__(registry, topic, "protobuf", "protobuf")
-        self._serializer = self._format.ProtobufSerializer(kind, self._registry)
-        self._deserializer = self._format.ProtobufDeserializer(kind, {}, self._registry)
+        self._serializer = self._format.ProtobufSerializer(message_type, self._registry)
+        self._deserializer = self._format.ProtobufDeserializer(message_type, {}, self._registry)
 
 
 def _load(module: str, extra: str) -> ModuleType:

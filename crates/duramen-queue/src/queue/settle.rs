@@ -121,7 +121,11 @@ impl Messages {
             }
             (Outcome::Retry { delay, error }, State::Leased { .. }) => {
                 if self.is_last_attempt(&message) {
-                    self.tell_caller(round, offset, "the request has failed in each attempt");
+                    self.fail_request(
+                        round,
+                        offset,
+                        "all attempts to process the request have failed",
+                    );
                 }
                 self.fail(round, offset, answered, delay);
                 self.note_error(round, offset, error);
@@ -129,7 +133,7 @@ impl Messages {
             }
             (Outcome::Reject { error }, State::Leased { .. }) => {
                 let reason = format!("a worker has rejected the request: {error}");
-                self.tell_caller(round, offset, &reason);
+                self.fail_request(round, offset, &reason);
                 let failures = message.failures.saturating_add(1);
                 self.dead_letter(
                     round,
@@ -172,7 +176,7 @@ impl Messages {
 
     /// Ends the wait of the call that has sent a message, if there is one. If the record cannot be read
     /// at once, the call times out.
-    fn tell_caller(&self, round: &mut Round<'_>, offset: Offset, reason: &str) {
+    fn fail_request(&self, round: &mut Round<'_>, offset: Offset, reason: &str) {
         // An older node would take this for a reply.
         let is_understood = round.partition.level() >= FeatureLevel::FOURTEEN;
         if !is_understood || !round.has_budget(Phase::Deliver) || !self.can_read(round, offset) {

@@ -39,11 +39,11 @@ async fn call<Q: Clone, T>(
     answer.await.unwrap()
 }
 
-type Producer = Option<v1::TransactionProducer>;
+type Handle = Option<v1::TransactionHandle>;
 
-async fn init(node: &Node, id: &str) -> Answer<Producer> {
+async fn init(node: &Node, id: &str) -> Answer<Handle> {
     let request = v1::InitTransactionsRequest { transactional_id: id.to_owned(), timeout_ms: 0 };
-    Ok(call(node, request, async |to, it| to.init_transactions(it).await).await?.producer)
+    Ok(call(node, request, async |to, it| to.init_transactions(it).await).await?.handle)
 }
 
 fn plain(value: &'static str) -> Payload {
@@ -52,48 +52,48 @@ fn plain(value: &'static str) -> Payload {
 }
 
 /// Returns whether the records were stored before.
-async fn add(node: &Node, producer: &Producer, sequence: u32, payload: Payload) -> Answer<bool> {
+async fn add(node: &Node, handle: &Handle, sequence: u32, payload: Payload) -> Answer<bool> {
     let produce = v1::ProduceRequest {
         topic: DEBITS.to_owned(),
         payload: Some(payload),
         base_sequence: sequence,
         ..v1::ProduceRequest::default()
     };
-    let request = v1::AddRecordsRequest { producer: producer.clone(), produce: Some(produce) };
+    let request = v1::AddRecordsRequest { handle: handle.clone(), produce: Some(produce) };
     Ok(call(node, request, async |to, it| to.add_records(it).await).await?.ack.unwrap().duplicate)
 }
 
-async fn commit(node: &Node, producer: &Producer) -> Answer<Producer> {
-    let request = v1::CommitTransactionRequest { producer: producer.clone() };
+async fn commit(node: &Node, handle: &Handle) -> Answer<Handle> {
+    let request = v1::CommitTransactionRequest { handle: handle.clone() };
     Ok(call(node, request, async |to, it| to.commit_transaction(it).await).await?.next)
 }
 
-async fn roll_back(node: &Node, producer: &Producer) -> Answer<v1::RollBackTransactionResponse> {
-    let request = v1::RollBackTransactionRequest { producer: producer.clone() };
-    call(node, request, async |to, it| to.roll_back_transaction(it).await).await
+async fn roll_back(node: &Node, handle: &Handle) -> Answer<v1::RollbackTransactionResponse> {
+    let request = v1::RollbackTransactionRequest { handle: handle.clone() };
+    call(node, request, async |to, it| to.rollback_transaction(it).await).await
 }
 
 #[tokio::test]
 async fn every_call_works_at_every_node_and_can_be_repeated() {
     let (cluster, client) = start().await;
-    let mut producer = init(&cluster.nodes[0], "bank").await.unwrap();
+    let mut handle = init(&cluster.nodes[0], "bank").await.unwrap();
     for node in &cluster.nodes {
-        add(node, &producer, 0, plain("a")).await.unwrap();
-        assert_eq!(add(node, &producer, 0, plain("a")).await, Ok(true));
-        add(node, &producer, 1, plain("b")).await.unwrap();
-        let next = commit(node, &producer).await.unwrap();
-        assert_eq!(commit(node, &producer).await.unwrap(), next);
-        let asked = roll_back(node, &producer).await.unwrap();
+        add(node, &handle, 0, plain("a")).await.unwrap();
+        assert_eq!(add(node, &handle, 0, plain("a")).await, Ok(true));
+        add(node, &handle, 1, plain("b")).await.unwrap();
+        let next = commit(node, &handle).await.unwrap();
+        assert_eq!(commit(node, &handle).await.unwrap(), next);
+        let asked = roll_back(node, &handle).await.unwrap();
         assert_eq!((asked.committed, &asked.next), (true, &next));
 
         add(node, &next, 0, plain("aborted")).await.unwrap();
-        let delayed = add(node, &producer, 2, plain("delayed")).await.unwrap_err();
+        let delayed = add(node, &handle, 2, plain("delayed")).await.unwrap_err();
         assert_eq!(delayed.code(), ErrorCode::ProducerFenced);
         let aborted = roll_back(node, &next).await.unwrap();
         assert!(!aborted.committed);
         assert_eq!(roll_back(node, &next).await.unwrap(), aborted);
         assert_eq!(commit(node, &next).await.unwrap_err().code(), ErrorCode::ProducerFenced);
-        producer = aborted.next;
+        handle = aborted.next;
     }
     assert_eq!(values(&client, DEBITS).await, ["a", "b"].repeat(3));
 }
@@ -102,16 +102,16 @@ async fn every_call_works_at_every_node_and_can_be_repeated() {
 async fn invalid_calls_name_their_cause_and_store_nothing() {
     let (cluster, client) = start().await;
     let node = &cluster.nodes[0];
-    let producer = init(node, "bank").await.unwrap();
+    let handle = init(node, "bank").await.unwrap();
     let mut builder = BatchBuilder::new(Compression::None);
     let record = RecordRef { key: None, value: Some(b"visible"), timestamp: Timestamp::EPOCH };
     builder.append(record, std::iter::empty()).unwrap();
     let ordinary = Payload::Batches(builder.finish(None).unwrap());
     let errors = [
         (init(node, "").await.unwrap_err(), "1 to 512 bytes"),
-        (add(node, &None, 0, plain("a")).await.unwrap_err(), "producer"),
-        (add(node, &producer, 0, ordinary).await.unwrap_err(), "must be transactional"),
-        (commit(node, &producer).await.unwrap_err(), "must have added records or offsets"),
+        (add(node, &None, 0, plain("a")).await.unwrap_err(), "handle"),
+        (add(node, &handle, 0, ordinary).await.unwrap_err(), "must be transactional"),
+        (commit(node, &handle).await.unwrap_err(), "must have added records or offsets"),
     ];
     for (error, cause) in errors {
         assert_eq!(error.code(), ErrorCode::InvalidRequest, "{error:?}");

@@ -229,15 +229,15 @@ fn groups() -> Vec<Row> {
 
 fn transactions() -> Vec<Row> {
     let offsets = message!(AddOffsetsRequest:
-        producer = unknown_producer(), group = "billing", offsets = commit().offsets);
-    let commit = message!(CommitTransactionRequest: producer = unknown_producer());
-    let roll_back = message!(RollBackTransactionRequest: producer = unknown_producer());
+        handle = unknown_handle(), group = "billing", offsets = commit().offsets);
+    let commit = message!(CommitTransactionRequest: handle = unknown_handle());
+    let roll_back = message!(RollbackTransactionRequest: handle = unknown_handle());
     let init = message!(InitTransactionsRequest: transactional_id = "bank");
     let fenced = [
         row("Transaction/AddRecords", &[(Write, BANK), (Write, TOPIC)], add_records(record(1))),
         row("Transaction/AddOffsets", &[(Write, BANK), (Read, GROUP), (Read, TOPIC)], offsets),
         row("Transaction/CommitTransaction", &[(Write, BANK)], commit),
-        row("Transaction/RollBackTransaction", &[(Write, BANK)], roll_back),
+        row("Transaction/RollbackTransaction", &[(Write, BANK)], roll_back),
     ];
     let mut rows = vec![row("Transaction/InitTransactions", &[(Write, BANK)], init)];
     rows.extend(fenced.map(|row| row.failing(Code::FailedPrecondition)));

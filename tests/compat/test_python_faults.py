@@ -144,7 +144,7 @@ def test_short_timeout_returns_all_existing_records(client, name):
     assert len(list(client.consumer(name).records(timeout=0))) == 50
 
 
-def test_idle_loop_does_not_excuse_a_later_backlog(client, name):
+def test_loop_reads_a_backlog_that_follows_an_idle_period(client, name):
     consumer = client.consumer(fill(client, name, 0), buffer_bytes=65_536)
     assert list(consumer.records(timeout=0)) == []
     with client.producer(name, batch_bytes=10_000) as producer:
@@ -330,6 +330,8 @@ def test_deleted_start_is_an_error_unless_the_range_is_empty(client, name):
     client.admin.delete_records(name, 0, 15)
     with pytest.raises(duramen.OffsetOutOfRangeError, match="starts at 15 and ends at 20"):
         client.replay(name, since=14)
+    with pytest.raises(duramen.OffsetOutOfRangeError, match="starts at 15 and ends at 20"):
+        client.replay(name, until={0: 3})
     assert places(client.replay(name, since=3, until=3)) == places(client.replay(name, until=3)) == []
 
 

@@ -37,7 +37,7 @@ fn violation_of(header: &RecordHeader) -> Option<&'static str> {
 }
 
 /// Refuses such records for topics with a queue. Elsewhere, the headers belong to the program.
-pub(crate) struct Timing {
+pub(crate) struct TimeHeaderCheck {
     client: Client,
     /// The topics that have a queue, and when they were looked up.
     queued: Mutex<Option<(BTreeSet<String>, Instant)>>,
@@ -45,7 +45,7 @@ pub(crate) struct Timing {
     turn: Semaphore,
 }
 
-impl Timing {
+impl TimeHeaderCheck {
     pub(crate) fn new(client: &Client) -> Self {
         Self { client: client.clone(), queued: Mutex::default(), turn: Semaphore::new(1) }
     }
