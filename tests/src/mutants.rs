@@ -78,6 +78,9 @@ impl Detector {
             | Planted::CompactOpenTransactions
             | Planted::CompactByAbortedRecords
             | Planted::RemoveTombstonesEarly => Self::Simulation(Some(Load::Transactions)),
+            Planted::StageWithoutCheck | Planted::RollbackHidesCommit => {
+                Self::Simulation(Some(Load::NativeTransactions))
+            }
             Planted::KeepLedgerEntries
             | Planted::TrustStaleMetadata
             | Planted::TrimBeforeUpload

@@ -59,6 +59,10 @@ pub enum Planted {
     CheckpointWithoutTransactions,
     /// A coordinator forgets a transaction although a participant lacks its verdict.
     FinishWithoutMarkers,
+    /// A member's offsets are staged although others may be committed in their place.
+    StageWithoutCheck,
+    /// A rollback reports an abort although the transaction has committed.
+    RollbackHidesCommit,
     /// Compaction does not stop at open transactions.
     CompactOpenTransactions,
     /// Aborted records supersede earlier records of their keys.
@@ -127,7 +131,7 @@ pub enum Planted {
 
 impl Planted {
     /// All bugs.
-    pub const ALL: [Self; 58] = [
+    pub const ALL: [Self; 60] = [
         Self::SkipFsync,
         Self::RetryFailedSync,
         Self::TruncateOnBadChecksum,
@@ -154,6 +158,8 @@ impl Planted {
         Self::IgnoreOpenTransactions,
         Self::CheckpointWithoutTransactions,
         Self::FinishWithoutMarkers,
+        Self::StageWithoutCheck,
+        Self::RollbackHidesCommit,
         Self::CompactOpenTransactions,
         Self::CompactByAbortedRecords,
         Self::RemoveTombstonesEarly,
@@ -218,6 +224,8 @@ impl Planted {
             Self::IgnoreOpenTransactions => "ignore-open-transactions",
             Self::CheckpointWithoutTransactions => "checkpoint-without-transactions",
             Self::FinishWithoutMarkers => "finish-without-markers",
+            Self::StageWithoutCheck => "stage-without-check",
+            Self::RollbackHidesCommit => "rollback-hides-commit",
             Self::CompactOpenTransactions => "compact-open-transactions",
             Self::CompactByAbortedRecords => "compact-by-aborted-records",
             Self::RemoveTombstonesEarly => "remove-tombstones-early",

@@ -44,21 +44,25 @@ pub struct AdvancedOffset {
 }
 
 impl AdvancedOffset {
-    fn to_commit(self) -> OffsetCommit {
+    /// Returns the new offset.
+    #[must_use]
+    pub fn to_commit(self) -> OffsetCommit {
         let Self { partition, to: offset, leader_epoch, .. } = self;
         OffsetCommit { partition, offset, leader_epoch, metadata: Box::default() }
     }
 }
 
 impl State {
-    /// Whether a transaction other than `own` may still change the offsets of an advance.
+    /// Returns a transaction other than `own` that may still change the offsets of an advance.
     #[must_use]
-    pub fn is_contested(&self, advance: &Advance, own: Option<&Transaction>) -> bool {
-        self.staged().all().any(|(transaction, group, staged)| {
-            group == advance.group.as_str()
-                && own != Some(transaction)
+    pub fn rival(&self, advance: &Advance, own: Option<&Transaction>) -> Option<&Transaction> {
+        let mut all = self.staged().all();
+        let found = all.find(|(transaction, group, staged)| {
+            *group == advance.group.as_str()
+                && own != Some(*transaction)
                 && advance.offsets.iter().any(|it| staged.contains_key(&it.partition))
-        })
+        });
+        found.map(|(transaction, ..)| transaction)
     }
 
     /// Stages the offsets, unless others are staged or committed in their place.
@@ -67,7 +71,7 @@ impl State {
         advance: &Advance,
         transaction: &Transaction,
     ) -> Result<Outcome, Refusal> {
-        if self.is_contested(advance, Some(transaction)) {
+        if self.rival(advance, Some(transaction)).is_some() {
             return Ok(Outcome::Transaction(Err(TransactionError::Busy)));
         }
         // Another transaction has stored the outputs of these records.
@@ -309,6 +313,24 @@ mod tests {
             assert!(matches!(outcome, Outcome::Refused(Refusal::GroupChanged { .. })), "{range:?}");
         }
         assert_eq!(story.stored().0, [8, 5]);
+    }
+
+    #[test]
+    fn exclusive_advance_waits_for_staged_offsets_and_needs_level_fourteen() {
+        let mut story = Story::new();
+        let Change::Transaction(TransactionChange::Advance(advance, _)) =
+            story.change(&[(5, 7)], None)
+        else {
+            unreachable!()
+        };
+        let change = Change::Transaction(TransactionChange::ExclusiveAdvance(advance, None));
+        story.stage((5, 7), &of_client(1));
+        let busy = Outcome::Transaction(Err(TransactionError::Busy));
+        assert_eq!(run(&mut story.log.state, change.clone()), busy);
+        story.end(&of_client(1), Verdict::Abort);
+        assert_eq!(run(&mut story.log.state, change.clone()), COMMITTED);
+        let command = Command { at: Timestamp::EPOCH, change };
+        assert_eq!((command.encode()[2], command.needs()), (34, FeatureLevel::FOURTEEN));
     }
 
     #[test]

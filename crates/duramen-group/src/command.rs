@@ -46,7 +46,9 @@ impl Command {
                 TransactionChange::Advance(..)
                 | TransactionChange::Coordinate(_, duramen_transaction::Action::Open { .. }),
             ) => FeatureLevel::SIX,
-            Change::Transaction(TransactionChange::StageAdvance(..)) => FeatureLevel::FOURTEEN,
+            Change::Transaction(
+                TransactionChange::StageAdvance(..) | TransactionChange::ExclusiveAdvance(..),
+            ) => FeatureLevel::FOURTEEN,
             Change::Transaction(_) => FeatureLevel::FIVE,
             Change::Group { .. } | Change::ForgetTopics { .. } => FeatureLevel::BASE,
         }

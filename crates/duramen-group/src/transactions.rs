@@ -4,7 +4,8 @@
 use std::sync::Arc;
 
 use duramen_transaction::{
-    Action, Coordinator, Reply, StagedOffset, StagedOffsets, Transaction, TransactionalId, Verdict,
+    Action, Coordinator, Reply, StagedOffset, StagedOffsets, Transaction, TransactionError,
+    TransactionalId, Verdict,
 };
 use duramen_types::Timestamp;
 
@@ -32,6 +33,8 @@ pub enum TransactionChange {
     Advance(Box<Advance>, Option<Transaction>),
     /// Like `Stage`, with the checks of `Advance`, for a transaction that any shard coordinates.
     StageAdvance(Box<Advance>, Transaction),
+    /// Like `Advance`, but fails while a transaction has staged offsets of its partitions.
+    ExclusiveAdvance(Box<Advance>, Option<Transaction>),
 }
 
 /// Offsets that a transaction commits for a group.
@@ -76,6 +79,12 @@ impl State {
                 return self.stage(stage).unwrap_or_else(Outcome::Refused);
             }
             TransactionChange::Advance(advance, transaction) => {
+                return self.advance(advance, transaction.as_ref(), at);
+            }
+            TransactionChange::ExclusiveAdvance(advance, transaction) => {
+                if self.rival(advance, None).is_some() {
+                    return Outcome::Transaction(Err(TransactionError::Busy));
+                }
                 return self.advance(advance, transaction.as_ref(), at);
             }
             TransactionChange::StageAdvance(advance, transaction) => {
@@ -136,7 +145,8 @@ impl State {
             && self.coordinator.sessions().len() > SMALL_WORK_ITEMS;
         match change {
             TransactionChange::Coordinate(..) | TransactionChange::FenceAll => copies_ids,
-            TransactionChange::Advance(advance, _) => {
+            TransactionChange::Advance(advance, _)
+            | TransactionChange::ExclusiveAdvance(advance, _) => {
                 let group = self.groups.get(&advance.group);
                 copies_ids || group.is_some_and(|it| Arc::strong_count(it) > 1 && it.is_large())
             }
@@ -157,7 +167,7 @@ impl State {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use duramen_transaction::{Producer, TransactionError};
+    use duramen_transaction::Producer;
     use duramen_types::{Offset, ProducerEpoch, ProducerId};
 
     use super::*;

@@ -159,7 +159,8 @@ fn fenced(error: BrokerError) -> BrokerError {
 }
 
 pub(crate) fn transactional_id(text: &str) -> Result<TransactionalId, BrokerError> {
-    let rule = "must have 1 to 512 bytes, no control characters and no reserved prefix";
+    let rule =
+        "must have 1 to 512 bytes without control characters, and not start with __duramen_group/";
     TransactionalId::new(text).ok_or_else(|| invalid("transactional_id", rule))
 }
 

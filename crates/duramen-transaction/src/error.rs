@@ -12,10 +12,10 @@ pub enum TransactionError {
     #[error("the transactional id is unknown, or belongs to another producer")]
     UnknownId,
     /// The producer's epoch is not the current one.
-    #[error("the producer was replaced by a newer one, or its transaction has timed out")]
+    #[error("the transaction has ended or timed out, or a newer producer has its id")]
     Fenced,
-    /// The previous transaction has not ended in all participants yet.
-    #[error("the previous transaction of the producer is still ending")]
+    /// An earlier transaction has not ended in all participants yet.
+    #[error("an earlier transaction of the producer, or with these offsets, is still ending")]
     Busy,
     /// There is no open transaction, or it does not include the participant.
     #[error("the producer has no open transaction for this call")]

@@ -163,6 +163,7 @@ fn transactions(group: GroupName, offsets: Vec<OffsetCommit>) -> impl Iterator<I
         offsets: offsets.iter().map(offset).collect(),
     };
     let changes = [
+        TransactionChange::ExclusiveAdvance(Box::new(advance.clone()), None),
         TransactionChange::StageAdvance(Box::new(advance.clone()), transaction.clone()),
         TransactionChange::Advance(Box::new(advance), Some(transaction.clone())),
         TransactionChange::FenceAll,

@@ -149,7 +149,11 @@ impl Transactions {
         match end(Verdict::Abort).await {
             // The epoch is over, so a commit succeeds only as the retry of an earlier one.
             Err(BrokerError::Transaction(TransactionError::Fenced)) => {
-                Ok((Verdict::Commit, end(Verdict::Commit).await?))
+                let next = end(Verdict::Commit).await?;
+                if is_planted(Planted::RollbackHidesCommit) {
+                    return Ok((Verdict::Abort, next));
+                }
+                Ok((Verdict::Commit, next))
             }
             aborted => Ok((Verdict::Abort, aborted?)),
         }

@@ -1,18 +1,23 @@
 //! Commits the offsets of a group as part of a transaction.
 
+use std::sync::Arc;
+
 use duramen_boxed::boxed;
+use duramen_env::planted::{Planted, is_planted};
 use duramen_group::{
     Advance, Committer, GroupName, InstanceId, MemberId, OffsetCommit, Stage, TransactionChange,
 };
-use duramen_transaction::Transaction;
+use duramen_transaction::{Transaction, TransactionError};
 use duramen_types::{FeatureLevel, TopicId};
 
 use super::Transactions;
 use super::outputs::check_offsets;
 use crate::access::authorize::{Operation, Resource};
+use crate::access::serving_node::ServingNode;
 use crate::access::session::Session;
 use crate::error::BrokerError;
-use crate::forward::values::Membership;
+use crate::forward::values::{Membership, TransactionCall};
+use crate::groups::shard::Shard;
 use crate::groups::{Led, shard_of};
 
 impl Transactions {
@@ -80,8 +85,35 @@ impl Transactions {
         let (led, transaction) =
             self.join_group(session, membership, &advance.group, topics).await?;
         led.shard.require(FeatureLevel::FOURTEEN)?;
+        if is_planted(Planted::StageWithoutCheck) {
+            let offsets = advance.offsets.iter().map(|it| it.to_commit()).collect();
+            let stage = Stage { transaction, group: advance.group, committer: None, offsets };
+            let change = TransactionChange::Stage(Box::new(stage));
+            return led.shard.change_transaction(change).await.map(drop);
+        }
+        self.abort_rival(&led.local, &led.shard, &advance, Some(&transaction)).await?;
         let change = TransactionChange::StageAdvance(Box::new(advance), transaction);
         led.shard.change_transaction(change).await.map(drop)
+    }
+
+    /// Aborts a transaction that has staged offsets of a member's partitions, and fails until it has
+    /// ended. Its producer has lost them and may be dead, so the member must not wait for its timeout.
+    pub(super) async fn abort_rival(
+        &self,
+        local: &Arc<ServingNode>,
+        shard: &Shard,
+        advance: &Advance,
+        own: Option<&Transaction>,
+    ) -> Result<(), BrokerError> {
+        let rival = shard.state().rival(advance, own).cloned();
+        let Some(Transaction { id, number, .. }) = rival else { return Ok(()) };
+        shard.state().check_advance(advance).map_err(BrokerError::Group)?;
+        // This fails if the rival has committed. Its offsets arrive soon then.
+        if self.ask(local, &id, TransactionCall::Abort(id.clone(), number)).await.is_ok() {
+            let group = advance.group.as_str();
+            tracing::info!(transactional_id = %id, group, "aborted a transaction whose partitions have another reader");
+        }
+        Err(TransactionError::Busy.into())
     }
 
     /// Authorizes offsets of these topics, and lets the group's shard take part in the transaction.

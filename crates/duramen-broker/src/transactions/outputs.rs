@@ -142,16 +142,17 @@ struct Commit<'a> {
 impl Commit<'_> {
     async fn run(&self, advance: Advance, outputs: Outputs) -> Result<bool, BrokerError> {
         self.end_transaction().await?;
-        // An earlier owner of a partition may have staged offsets. None can do so from now on.
-        if self.shard.state().is_contested(&advance, None) {
-            return Err(TransactionError::Busy.into());
-        }
+        self.transactions.abort_rival(self.local, self.shard, &advance, None).await?;
         // The command checks this again. A repeated or fenced call should append nothing.
         if !self.shard.state().check_advance(&advance).map_err(BrokerError::Group)? {
             return Ok(false);
         }
         let transaction = if outputs.is_empty() { None } else { Some(self.append(outputs).await?) };
-        let change = TransactionChange::Advance(Box::new(advance), transaction);
+        let change = if self.local.metadata().level() >= FeatureLevel::FOURTEEN {
+            TransactionChange::ExclusiveAdvance(Box::new(advance), transaction)
+        } else {
+            TransactionChange::Advance(Box::new(advance), transaction)
+        };
         Ok(self.shard.change_transaction(change).await? != Reply::Done)
     }
 

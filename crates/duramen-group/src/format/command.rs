@@ -42,6 +42,7 @@ const END_TRANSACTION: u8 = 30;
 const FENCE_ALL: u8 = 31;
 const ADVANCE: u8 = 32;
 const STAGE_ADVANCE: u8 = 33;
+const EXCLUSIVE_ADVANCE: u8 = 34;
 
 impl Command {
     /// Encodes the command for the log.
@@ -79,7 +80,7 @@ impl Command {
                 Change::ForgetTopics { index, topics }
             }
             CORRECT_CLOCK => Change::CorrectClock,
-            kind @ COORDINATE..=STAGE_ADVANCE => {
+            kind @ COORDINATE..=EXCLUSIVE_ADVANCE => {
                 Change::Transaction(read_transaction(&mut from, kind)?)
             }
             kind => {
@@ -115,6 +116,11 @@ fn write_transaction(to: &mut Writer, change: &TransactionChange) {
             to.blob(&encode(transaction));
             write_advance(to, advance);
         }
+        TransactionChange::ExclusiveAdvance(advance, transaction) => {
+            to.byte(EXCLUSIVE_ADVANCE);
+            to.blob(&encode(transaction));
+            write_advance(to, advance);
+        }
         TransactionChange::StageAdvance(advance, transaction) => {
             to.byte(STAGE_ADVANCE);
             to.blob(&encode(transaction));
@@ -142,6 +148,10 @@ fn read_transaction(from: &mut Reader<'_>, kind: u8) -> Result<TransactionChange
         ADVANCE => {
             let transaction = read_foreign!(from);
             TransactionChange::Advance(Box::new(read_advance(from)?), transaction)
+        }
+        EXCLUSIVE_ADVANCE => {
+            let transaction = read_foreign!(from);
+            TransactionChange::ExclusiveAdvance(Box::new(read_advance(from)?), transaction)
         }
         STAGE_ADVANCE => {
             let transaction = read_foreign!(from);

@@ -6170,8 +6170,8 @@ pub struct AddOffsetsRequest {
     pub offsets: ::prost::alloc::vec::Vec<OffsetCommit>,
     #[prost(string, tag = "4")]
     pub member_id: ::prost::alloc::string::String,
-    /// As in CommitWithOutputs, and with its errors. The call fails with OVERLOADED while another
-    /// transaction has offsets of these partitions.
+    /// As in CommitWithOutputs, and with its errors. Another open transaction with offsets of these
+    /// partitions is aborted, and the call fails with OVERLOADED until that has ended.
     #[prost(message, repeated, tag = "5")]
     pub processed: ::prost::alloc::vec::Vec<AdvancedOffset>,
 }

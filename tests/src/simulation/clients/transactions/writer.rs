@@ -130,7 +130,11 @@ impl<'a> Writer<'a> {
             }
             12 if self.number == 0 => {
                 sleep(TIMEOUT + Duration::from_millis(self.rng.of(0..=2_500))).await;
-                self.commit(transaction).await
+                let verdict = self.commit(transaction).await;
+                if verdict == Verdict::Aborted {
+                    self.world.count("native_timeouts");
+                }
+                verdict
             }
             13 => {
                 self.replace().await;
