@@ -62,7 +62,55 @@ def test_swallowed_error_still_fails_the_block(client, name, topics):
             transfer(transaction, topics, "a")
             with pytest.raises(duramen.NotFoundError):
                 transaction.send("misspelled", "a")
+        with pytest.raises(duramen.RetryableError, match="a call has failed"), producer.begin() as transaction:
+            transfer(transaction, topics, "b")
+            with pytest.raises(TypeError):
+                transaction.send(topics[0], 5)
     assert values(client, topics[1]) == []
+
+
+def test_send_that_is_cancelled_behind_another_fails_the_block(cluster, client, name, topics):
+    async def transfer():
+        async with duramen.aio.connect(cluster.grpc) as client, client.transactional_producer(name) as producer, producer.begin() as transaction:
+            debit, credit = (asyncio.create_task(transaction.send(topic, "a")) for topic in topics)
+            await asyncio.sleep(0)
+            credit.cancel()
+            await debit
+
+    with pytest.raises(duramen.RetryableError, match="cancelled"):
+        asyncio.run(transfer())
+    assert values(client, topics[0]) == []
+
+
+def test_records_are_not_committed_without_their_batch(client, name, topics):
+    with client.producer(topics[0]) as producer:
+        producer.send("a")
+    with client.transactional_producer(name) as producer, client.pipeline(name, topics[:1]) as pipeline:
+        batch = next(iter(pipeline))
+        with producer.begin() as transaction:
+            transaction.send(topics[1], "a")
+            pipeline.close()
+            with pytest.raises(duramen.ClosedError):
+                transaction.commit_with(pipeline, batch)
+        for repeat in [transaction.commit, lambda: transaction.commit_with(pipeline, batch)]:
+            with pytest.raises(duramen.RetryableError, match="aborted"):
+                repeat()
+    assert values(client, topics[1]) == []
+
+
+def test_forgotten_commit_fails_the_close_of_its_producer(client, name, topics):
+    with pytest.raises(duramen.RetryableError, match="closed before a commit"), client.transactional_producer(name) as producer:
+        transaction = producer.begin()
+        transfer(transaction, topics, "a")
+    assert values(client, topics[0]) == []
+
+
+def test_added_partition_can_be_used_at_once(client, name, topics):
+    with client.transactional_producer(name) as producer, producer.begin() as transaction:
+        transaction.send(topics[0], "a")
+        client.admin.add_partitions(topics[0], 2)
+        transaction.send(topics[0], "b", partition=1)
+    assert sorted(values(client, topics[0])) == ["a", "b"]
 
 
 def test_threads_take_turns(client, name, topics):

@@ -281,11 +281,14 @@ pub enum ClientError {
     },
     /// A [`TransactionalProducer`](crate::TransactionalProducer) can commit nothing any more.
     #[error(
-        "a newer producer has the transactional id {transactional_id}, or the unused id was forgotten"
+        "a newer producer has the transactional id {transactional_id}, or the unused id was forgotten{}",
+        if *maybe_committed { "; the outcome of the commit stays unknown" } else { "" }
     )]
     ProducerReplaced {
         /// The id.
         transactional_id: Arc<str>,
+        /// Whether the transaction may have committed before. Asking again cannot tell.
+        maybe_committed: bool,
     },
     /// The lock of a [`QueueSession`](crate::QueueSession) has ended: accept the session again.
     #[error("the lock of a session of queue {queue} was lost")]
@@ -328,6 +331,7 @@ impl ClientError {
             | Self::InvalidTls(_)
             | Self::CodecDisabled(_)
             | Self::Build(_) => ErrorKind::Invalid,
+            Self::ProducerReplaced { maybe_committed: true, .. } => ErrorKind::UnknownOutcome,
             Self::SessionLost { .. }
             | Self::ProducerReplaced { .. }
             | Self::TopicRecreated { .. }

@@ -11,7 +11,8 @@ use duramen_record::Compression;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
-use self::session::Session;
+use self::session::{Outcome, Session};
+use crate::cluster::Cluster;
 use crate::producer::check_compression;
 use crate::retry::without_effect;
 use crate::{Client, ClientError};
@@ -72,7 +73,7 @@ pub enum TransactionOutcome {
 /// ```
 #[derive(Clone, Debug)]
 pub struct TransactionalProducer {
-    client: Client,
+    cluster: Arc<Cluster>,
     compression: Compression,
     /// An open transaction holds this lock.
     session: Arc<Mutex<Session>>,
@@ -95,7 +96,7 @@ impl Client {
         let timeout_ms = options.validate()?;
         let session = Session::start(self.clone(), transactional_id, timeout_ms).await?;
         Ok(TransactionalProducer {
-            client: self.clone(),
+            cluster: Arc::clone(&self.cluster),
             compression: options.compression,
             session: Arc::new(Mutex::new(session)),
             runtime: Handle::current(),
@@ -104,7 +105,8 @@ impl Client {
 }
 
 impl TransactionalProducer {
-    /// Begins a transaction. If one is open, waits for its end. If the outcome of the last one is
+    /// Begins a transaction. If one is open, waits for its end, for at most
+    /// [`request_timeout`](crate::ClientOptions::request_timeout). If the outcome of the last one is
     /// unknown, rolls it back first. Cancel safe.
     ///
     /// # Errors
@@ -127,10 +129,39 @@ impl TransactionalProducer {
         }
     }
 
+    /// Rolls a transaction back, unless it has ended. Returns its outcome.
+    async fn roll_back(&self, outcome: &Outcome) -> Result<TransactionOutcome, ClientError> {
+        let mut session = tokio::select! {
+            biased;
+            known = outcome.wait() => return Ok(*known),
+            session = self.lock() => session?,
+        };
+        // Otherwise the session may belong to a later transaction.
+        if outcome.get().is_none() {
+            session.roll_back().await?;
+        }
+        Ok(*outcome.get().expect("a rollback has set the outcome"))
+    }
+
+    fn roll_back_soon(&self, outcome: &Outcome) {
+        if outcome.get().is_some() {
+            return;
+        }
+        let producer = self.clone();
+        let outcome = Arc::clone(outcome);
+        let work = async move {
+            if let Err(error) = producer.roll_back(&outcome).await {
+                tracing::debug!(%error, "could not roll back a transaction");
+            }
+        };
+        let _entered = self.runtime.enter();
+        self.cluster.env.tasks.request("client-rollback", work).detach();
+    }
+
     async fn lock(&self) -> Result<OwnedMutexGuard<Session>, ClientError> {
-        let after = self.client.cluster.options.request_timeout;
+        let after = self.cluster.options.request_timeout;
         let locked = tokio::time::timeout(after, Arc::clone(&self.session).lock_owned()).await;
-        let what = "wait for the producer's previous transaction";
+        let what = "wait for the commit or abort of the producer's open transaction";
         locked.map_err(|_| ClientError::Timeout { what, after, maybe_done: false, last: None })
     }
 }

@@ -125,6 +125,31 @@ async fn failed_record_fails_the_whole_transaction() {
 }
 
 #[tokio::test]
+async fn cancelled_call_rolls_back_a_transaction_that_is_kept() {
+    let (_cluster, client) = start().await;
+    let mut options = TransactionOptions::default();
+    options.timeout = Duration::from_hours(1);
+    let producer = client.transactional_producer("bank", options).await.unwrap();
+    let mut transaction = transfer(&producer, "a").await;
+    drop(transaction.send(DEBITS, &ProducerRecord::new("never polled")));
+    until_all_have_ended(&client).await;
+    assert!(transaction.commit().await.unwrap_err().to_string().contains("cancelled"));
+}
+
+#[tokio::test]
+async fn new_member_aborts_the_transaction_that_has_its_offsets() {
+    let (_cluster, client) = start().await;
+    let new = producer(&client, "new").await;
+    transfer(&new, "a").await.commit().await.unwrap();
+    let old = producer(&client, "old").await;
+    let mut stalled = old.begin().await.unwrap();
+    stalled.add_offsets("copiers", &[offset(1)]).await.unwrap();
+    assert_eq!(copy(&mut join(&client).await, &new, async {}).await, BatchOutcome::Committed);
+    let error = stalled.commit().await.unwrap_err();
+    assert!(matches!(error, ClientError::TransactionAborted { .. }), "{error}");
+}
+
+#[tokio::test]
 async fn producer_continues_after_a_timeout_but_not_after_its_replacement() {
     let (_cluster, client) = start().await;
     let mut options = TransactionOptions::default();
@@ -144,6 +169,11 @@ async fn producer_continues_after_a_timeout_but_not_after_its_replacement() {
     old.close().await.unwrap();
     transfer(&new, "new").await.commit().await.unwrap();
     assert_eq!(values(&client, DEBITS).await, ["new"]);
+}
+
+async fn join(client: &Client) -> Pipeline {
+    let options = GroupOptions { start: Start::First, ..GroupOptions::default() };
+    client.pipeline("copiers", GroupSubscription::topics([DEBITS]), options).await.unwrap()
 }
 
 /// Copies the next batch. `before_commit` runs when its records are in the transaction.
@@ -169,9 +199,7 @@ async fn member_commits_a_batch_only_while_it_holds_the_partition() {
         input.send(DEBITS, &ProducerRecord::new(value)).await.unwrap();
     }
     input.commit().await.unwrap();
-    let options = GroupOptions { start: Start::First, ..GroupOptions::default() };
-    let topics = GroupSubscription::topics([DEBITS]);
-    let mut pipeline = client.pipeline("copiers", topics, options).await.unwrap();
+    let mut pipeline = join(&client).await;
     assert_eq!(copy(&mut pipeline, &producer, async {}).await, BatchOutcome::Committed);
     assert_eq!(committed(&client, "copiers").await, 1);
 

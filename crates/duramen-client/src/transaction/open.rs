@@ -1,7 +1,8 @@
 //! One transaction, from its beginning to its outcome.
 //!
 //! Invariant: the state is `Committing` only after every call that adds something has succeeded.
-//! Such a call takes the writes out of the state, so a cancellation leaves it `Failed`.
+//! Such a call takes the writes out of the state before it returns its future. So a cancellation
+//! drops them, which starts a rollback, and leaves the state `Failed`.
 
 use std::sync::Arc;
 
@@ -16,10 +17,9 @@ use crate::group::is_member_fenced;
 use crate::retry::{Attempts, without_effect};
 use crate::{BatchOutcome, ClientError, ErrorKind, GroupOffset, PipelineBatch, ProducerRecord};
 
-const TIMED_OUT: ClientError =
-    ClientError::TransactionAborted { reason: "by its timeout or on request", source: None };
-const CANCELLED: ClientError =
-    ClientError::TransactionAborted { reason: "because a call was cancelled", source: None };
+const TIMED_OUT: ClientError = aborted("by its timeout, an operator or a new member of its group");
+const CANCELLED: ClientError = aborted("because a call was cancelled");
+const NOT_COMMITTED: ClientError = aborted("before its commit had arrived");
 const ENDED: ClientError = ClientError::Closed { what: "transaction" };
 
 /// Records and offsets that take effect together, or not at all.
@@ -44,14 +44,9 @@ enum State {
 }
 
 impl Transaction {
-    pub(super) fn new(
-        producer: TransactionalProducer,
-        mut session: OwnedMutexGuard<Session>,
-    ) -> Self {
-        let outcome = session.begin();
-        let cluster = Arc::clone(&producer.client.cluster);
-        let writes = Writes::new(session, cluster, producer.compression);
-        Self { producer, outcome, state: State::Open(Box::new(writes)) }
+    pub(super) fn new(producer: TransactionalProducer, session: OwnedMutexGuard<Session>) -> Self {
+        let writes = Box::new(Writes::new(producer.clone(), session));
+        Self { producer, outcome: Arc::clone(&writes.outcome), state: State::Open(writes) }
     }
 
     /// Adds a record. A record without a partition goes to that of its key; those without a key
@@ -59,10 +54,17 @@ impl Transaction {
     ///
     /// # Errors
     /// An unknown topic or partition, or the errors of [`commit`](Self::commit) for earlier records.
-    pub async fn send(&mut self, topic: &str, record: &ProducerRecord) -> Result<(), ClientError> {
-        let mut writes = self.take_writes()?;
-        let result = writes.add(topic, record).await;
-        self.continue_after(result, writes).await
+    pub fn send(
+        &mut self,
+        topic: &str,
+        record: &ProducerRecord,
+    ) -> impl Future<Output = Result<(), ClientError>> + Send {
+        let writes = self.take_writes();
+        async move {
+            let mut writes = writes?;
+            let result = writes.add(topic, record).await;
+            self.continue_after(result, writes).await
+        }
     }
 
     /// Adds offsets of a group without members, for a program that chooses its partitions itself.
@@ -70,40 +72,36 @@ impl Transaction {
     ///
     /// # Errors
     /// Those of [`commit`](Self::commit), or a rejection by the group.
-    pub async fn add_offsets(
+    pub fn add_offsets(
         &mut self,
         group: &str,
         offsets: &[GroupOffset],
-    ) -> Result<(), ClientError> {
-        for part in in_requests(offsets, GroupOffset::to_wire) {
-            if !part.is_empty() {
-                let offsets = part.iter().map(GroupOffset::to_wire).collect();
-                let group = group.to_owned();
-                self.add(v1::AddOffsetsRequest { group, offsets, ..Default::default() }).await?;
-            }
+    ) -> impl Future<Output = Result<(), ClientError>> + Send {
+        let writes = self.take_writes();
+        async move {
+            let mut writes = writes?;
+            let result = add_standalone(&mut writes, group, offsets).await;
+            self.continue_after(result, writes).await
         }
-        Ok(())
     }
 
     /// Commits the transaction. Readers of committed records then see all of its records.
     ///
     /// # Errors
     /// Only after the kind [`UnknownOutcome`](ErrorKind::UnknownOutcome), or a cancellation, may it
-    /// have committed. Call this method again to learn that, even after later transactions. If a
-    /// newer producer has taken the id meanwhile, the outcome stays unknown.
+    /// have committed. Call this method again to learn that, even after later transactions. After
+    /// [`ClientError::ProducerReplaced`], no further call can tell.
     ///
-    /// Otherwise [`ClientError::TransactionAborted`], [`ClientError::ProducerReplaced`],
-    /// [`ClientError::Denied`], or a rejected record.
+    /// Otherwise [`ClientError::TransactionAborted`], [`ClientError::Denied`], or a rejected record.
     pub async fn commit(&mut self) -> Result<(), ClientError> {
         if let State::Committing = self.state {
-            self.repeat_commit().await.map_err(unknown)?;
-        } else {
-            Box::pin(self.first_commit()).await?;
+            return match self.abort().await? {
+                TransactionOutcome::Committed => Ok(()),
+                TransactionOutcome::Aborted => Err(NOT_COMMITTED),
+            };
         }
-        match self.outcome.get() {
-            Some(TransactionOutcome::Committed) => Ok(()),
-            _ => Err(TIMED_OUT),
-        }
+        let writes = self.take_writes()?;
+        Box::pin(self.commit_writes(writes)).await
     }
 
     /// Commits the transaction together with the offsets of a pipeline's batch, so that the records
@@ -113,28 +111,12 @@ impl Transaction {
     /// # Errors
     /// Those of [`commit`](Self::commit). No error can cause duplicates or a loss, so the program
     /// may continue with the next batch.
-    pub async fn commit_with(
+    pub fn commit_with(
         &mut self,
         batch: PipelineBatch<'_>,
-    ) -> Result<BatchOutcome, ClientError> {
-        let Some(advance) = batch.advance() else {
-            self.fail(ENDED)?;
-            return Ok(BatchOutcome::Fenced);
-        };
-        let request = v1::AddOffsetsRequest {
-            group: advance.group.to_string(),
-            member_id: advance.member_id.clone(),
-            processed: advance.offsets.values().cloned().collect(),
-            ..Default::default()
-        };
-        match self.add(request).await {
-            Ok(()) => {}
-            Err(error) if is_member_fenced(&error) => return Ok(BatchOutcome::Fenced),
-            Err(error) => return Err(error),
-        }
-        self.commit().await?;
-        batch.mark_committed(&advance);
-        Ok(BatchOutcome::Committed)
+    ) -> impl Future<Output = Result<BatchOutcome, ClientError>> + Send {
+        let writes = self.take_writes();
+        async move { Box::pin(self.commit_batch(writes?, batch)).await }
     }
 
     /// Aborts the transaction, and waits until it holds back no reader. The result is
@@ -147,42 +129,49 @@ impl Transaction {
         if let State::Open(_) = self.state {
             self.state = State::Failed(ENDED);
         }
-        match roll_back(&self.producer, &self.outcome).await {
+        match Box::pin(self.producer.roll_back(&self.outcome)).await {
             Ok(outcome) => Ok(outcome),
             Err(error) if matches!(self.state, State::Committing) => Err(unknown(error)),
             Err(error) => Err(without_effect(error)),
         }
     }
 
-    async fn add(&mut self, request: v1::AddOffsetsRequest) -> Result<(), ClientError> {
-        let mut writes = self.take_writes()?;
-        let result = writes.add_offsets(request).await;
-        self.continue_after(result, writes).await
+    async fn commit_batch(
+        &mut self,
+        mut writes: Box<Writes>,
+        batch: PipelineBatch<'_>,
+    ) -> Result<BatchOutcome, ClientError> {
+        let Some(advance) = batch.advance() else {
+            self.state = State::Failed(ENDED);
+            return Ok(BatchOutcome::Fenced);
+        };
+        let request = v1::AddOffsetsRequest {
+            group: advance.group.to_string(),
+            member_id: advance.member_id.clone(),
+            processed: advance.offsets.values().cloned().collect(),
+            ..Default::default()
+        };
+        if let Err(cause) = writes.add_offsets(request).await {
+            let error = self.give_up(cause, writes).await;
+            return if is_member_fenced(&error) { Ok(BatchOutcome::Fenced) } else { Err(error) };
+        }
+        self.commit_writes(writes).await?;
+        batch.mark_committed(&advance);
+        Ok(BatchOutcome::Committed)
     }
 
-    async fn first_commit(&mut self) -> Result<(), ClientError> {
-        let mut writes = self.take_writes()?;
+    async fn commit_writes(&mut self, mut writes: Box<Writes>) -> Result<(), ClientError> {
         if let Err(error) = writes.flush().await {
             return Err(self.give_up(error, writes).await);
         }
         self.state = State::Committing;
-        let mut attempts = self.commit_attempts();
+        let mut attempts = Attempts::new("commit", self.producer.cluster.options.request_timeout);
         match writes.session.commit(&mut attempts).await {
-            Ok(()) => Ok(()),
+            Ok(()) if self.outcome.get() == Some(&TransactionOutcome::Committed) => Ok(()),
+            Ok(()) => Err(self.give_up(TIMED_OUT, writes).await),
             Err(error) if attempts.maybe_done() => Err(unknown(error)),
             Err(error) => Err(self.give_up(error, writes).await),
         }
-    }
-
-    async fn repeat_commit(&self) -> Result<(), ClientError> {
-        match lock_unless_ended(&self.producer, &self.outcome).await? {
-            Some(mut session) => session.commit(&mut self.commit_attempts()).await,
-            None => Ok(()),
-        }
-    }
-
-    fn commit_attempts(&self) -> Attempts {
-        Attempts::new("commit", self.producer.client.cluster.options.request_timeout)
     }
 
     fn take_writes(&mut self) -> Result<Box<Writes>, ClientError> {
@@ -193,14 +182,6 @@ impl Transaction {
         };
         self.state = state;
         Err(error)
-    }
-
-    /// Fails an open transaction, and rolls it back in the background.
-    fn fail(&mut self, error: ClientError) -> Result<(), ClientError> {
-        self.take_writes()?;
-        self.state = State::Failed(error);
-        self.roll_back_soon();
-        Ok(())
     }
 
     async fn continue_after(
@@ -232,55 +213,36 @@ impl Transaction {
             cause
         };
         self.state = State::Failed(error.clone());
-        self.roll_back_soon();
         error
     }
+}
 
-    fn roll_back_soon(&self) {
-        if self.outcome.get().is_some() {
-            return;
-        }
-        let producer = self.producer.clone();
-        let outcome = Arc::clone(&self.outcome);
-        let work = async move {
-            if let Err(error) = roll_back(&producer, &outcome).await {
-                tracing::debug!(%error, "could not roll back a transaction");
-            }
-        };
-        let _entered = self.producer.runtime.enter();
-        self.producer.client.cluster.env.tasks.request("client-rollback", work).detach();
+async fn add_standalone(
+    writes: &mut Writes,
+    group: &str,
+    offsets: &[GroupOffset],
+) -> Result<(), ClientError> {
+    if offsets.is_empty() {
+        return Ok(());
     }
-}
-
-impl Drop for Transaction {
-    fn drop(&mut self) {
-        self.roll_back_soon();
+    for part in in_requests(offsets, GroupOffset::to_wire) {
+        let offsets = part.iter().map(GroupOffset::to_wire).collect();
+        let group = group.to_owned();
+        writes.add_offsets(v1::AddOffsetsRequest { group, offsets, ..Default::default() }).await?;
     }
+    Ok(())
 }
 
-async fn roll_back(
-    producer: &TransactionalProducer,
-    outcome: &Outcome,
-) -> Result<TransactionOutcome, ClientError> {
-    if let Some(mut session) = lock_unless_ended(producer, outcome).await? {
-        session.roll_back().await?;
-    }
-    Ok(*outcome.get().expect("a rollback has set the outcome"))
+const fn aborted(reason: &'static str) -> ClientError {
+    ClientError::TransactionAborted { reason, source: None }
 }
 
-/// Returns the session while it is still that of this transaction.
-async fn lock_unless_ended(
-    producer: &TransactionalProducer,
-    outcome: &Outcome,
-) -> Result<Option<OwnedMutexGuard<Session>>, ClientError> {
-    let session = tokio::select! {
-        biased;
-        _ = outcome.wait() => return Ok(None),
-        session = producer.lock() => session?,
-    };
-    Ok(outcome.get().is_none().then_some(session))
-}
-
+/// Corrects the error of a call that follows a commit whose answer was lost.
 fn unknown(cause: ClientError) -> ClientError {
-    ClientError::UnknownOutcome { what: "the commit", source: Some(Arc::new(cause)) }
+    match cause {
+        ClientError::ProducerReplaced { transactional_id, .. } => {
+            ClientError::ProducerReplaced { transactional_id, maybe_committed: true }
+        }
+        cause => ClientError::UnknownOutcome { what: "the commit", source: Some(Arc::new(cause)) },
+    }
 }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use duramen_proto::v1::{self, ErrorCode};
+use duramen_types::PartitionId;
 use tokio::sync::SetOnce;
 use tokio::time::Instant;
 
@@ -58,8 +59,7 @@ impl Session {
         Ok(Self { client, handle, unsettled: None, targets: BTreeMap::new() })
     }
 
-    /// Begins a transaction. Topics are looked up again from time to time, but never within one,
-    /// so that a key keeps its partition.
+    /// Begins a transaction. Topics are looked up again from time to time, between transactions.
     pub(super) fn begin(&mut self) -> Outcome {
         self.targets.retain(|_, target| target.looked_up.elapsed() < limits::GROWTH_INTERVAL);
         let outcome = Outcome::default();
@@ -67,8 +67,15 @@ impl Session {
         outcome
     }
 
-    pub(super) async fn target(&mut self, name: &str) -> Result<Arc<Target>, ClientError> {
-        if let Some(known) = self.targets.get(name) {
+    /// Returns a topic. Looks it up if it is unknown, or may have grown to have this partition.
+    pub(super) async fn target(
+        &mut self,
+        name: &str,
+        partition: Option<PartitionId>,
+    ) -> Result<Arc<Target>, ClientError> {
+        if let Some(known) = self.targets.get(name)
+            && partition.is_none_or(|it| it.get() < known.topic.partitions)
+        {
             return Ok(Arc::clone(known));
         }
         let described = Box::pin(self.client.admin().describe_topic(name)).await?;
@@ -129,7 +136,10 @@ impl Session {
             Ok(response) => response,
             Err(error) if is_fenced(&error) => {
                 let transactional_id = self.handle.transactional_id.as_str().into();
-                return Err(ClientError::ProducerReplaced { transactional_id });
+                return Err(ClientError::ProducerReplaced {
+                    transactional_id,
+                    maybe_committed: false,
+                });
             }
             Err(error) => return Err(error),
         };

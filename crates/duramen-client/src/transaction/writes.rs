@@ -7,14 +7,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use duramen_proto::v1;
-use duramen_record::{
-    BatchBuilder, Compression, ProducerStamp, RecordRef, partition_for_key, record_bytes,
-};
+use duramen_record::{BatchBuilder, ProducerStamp, RecordRef, partition_for_key, record_bytes};
 use duramen_types::{PartitionId, ProducerEpoch, ProducerId, Sequence, TopicPartition};
 use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::sync::OwnedMutexGuard;
 
-use super::session::{Session, Target};
+use super::TransactionalProducer;
+use super::session::{Outcome, Session, Target, is_fenced};
 use crate::cluster::{Cluster, LeaderCall, Node, of_group};
 use crate::retry::Attempts;
 use crate::{ClientError, ProducerRecord, limits};
@@ -35,11 +34,12 @@ struct PartitionWrites {
     sent: Sequence,
 }
 
+/// An open transaction. Dropping it rolls the transaction back, unless its outcome is known.
 #[derive(Debug)]
 pub(super) struct Writes {
     pub(super) session: OwnedMutexGuard<Session>,
-    cluster: Arc<Cluster>,
-    compression: Compression,
+    pub(super) outcome: Outcome,
+    producer: TransactionalProducer,
     partitions: BTreeMap<TopicPartition, PartitionWrites>,
     /// The size of the records that were added since the last flush.
     bytes: usize,
@@ -49,12 +49,12 @@ pub(super) struct Writes {
 
 impl Writes {
     pub(super) fn new(
-        session: OwnedMutexGuard<Session>,
-        cluster: Arc<Cluster>,
-        compression: Compression,
+        producer: TransactionalProducer,
+        mut session: OwnedMutexGuard<Session>,
     ) -> Self {
-        let random = u32::try_from(cluster.random().below(1 << 32)).unwrap_or(0);
-        Self { session, cluster, compression, partitions: BTreeMap::new(), bytes: 0, random }
+        let outcome = session.begin();
+        let random = u32::try_from(producer.cluster.random().below(1 << 32)).unwrap_or(0);
+        Self { session, outcome, producer, partitions: BTreeMap::new(), bytes: 0, random }
     }
 
     pub(super) async fn add(
@@ -68,7 +68,7 @@ impl Writes {
         if bytes > limits::RECORD_BYTES_LIMIT {
             return Err(ClientError::RecordTooLarge { bytes, limit: limits::RECORD_BYTES_LIMIT });
         }
-        let target = self.session.target(topic).await?;
+        let target = self.session.target(topic, record.partition).await?;
         let partition = self.place(&target, record)?;
         let id = TopicPartition { topic: target.topic.id, partition };
         let batch =
@@ -78,10 +78,10 @@ impl Writes {
             Box::pin(self.flush()).await?;
         }
         let writes = self.partitions.entry(id).or_insert_with(|| {
-            let batch = BatchBuilder::new(self.compression);
+            let batch = BatchBuilder::new(self.producer.compression);
             PartitionWrites { target, partition, batch, sent: Sequence::ZERO }
         });
-        let timestamp = record.timestamp.unwrap_or_else(|| self.cluster.env.clock.now());
+        let timestamp = record.timestamp.unwrap_or_else(|| self.producer.cluster.env.clock.now());
         writes.batch.append(RecordRef { key, value, timestamp }, record.header_refs())?;
         self.bytes += bytes;
         Ok(())
@@ -108,8 +108,9 @@ impl Writes {
         let handle = self.session.handle_for_adding();
         let mut calls = Vec::new();
         for writes in self.partitions.values_mut().filter(|writes| !writes.batch.is_empty()) {
-            let batch = std::mem::replace(&mut writes.batch, BatchBuilder::new(self.compression));
-            calls.push(writes.send(&self.cluster, &handle, batch));
+            let batch =
+                std::mem::replace(&mut writes.batch, BatchBuilder::new(self.producer.compression));
+            calls.push(writes.send(&self.producer.cluster, &handle, batch));
         }
         futures::stream::iter(calls).buffer_unordered(CALLS_AT_ONCE).try_collect::<()>().await?;
         self.bytes = 0;
@@ -123,16 +124,23 @@ impl Writes {
     ) -> Result<(), ClientError> {
         request.handle = Some(self.session.handle_for_adding());
         let group: Arc<str> = request.group.as_str().into();
-        let mut attempts = Attempts::new("add offsets", self.cluster.options.request_timeout);
-        let call = self.cluster.call_coordinator(&mut attempts, &group, |node| {
+        let mut attempts =
+            Attempts::new("add offsets", self.producer.cluster.options.request_timeout);
+        let call = self.producer.cluster.call_coordinator(&mut attempts, &group, |node| {
             let request = request.clone();
             async move { node.transactions().add_offsets(request).await }
         });
         match Box::pin(call).await {
             Ok(_) => Ok(()),
-            Err(error) if super::session::is_fenced(&error) => Err(error),
+            Err(error) if is_fenced(&error) => Err(error),
             Err(error) => Err(of_group(&group, error)),
         }
+    }
+}
+
+impl Drop for Writes {
+    fn drop(&mut self) {
+        self.producer.roll_back_soon(&self.outcome);
     }
 }
 

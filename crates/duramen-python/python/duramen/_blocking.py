@@ -146,13 +146,18 @@ class Transaction(Resource[_native.Transaction]):
     abort = method(_native.Transaction.abort)
 
     def commit_with(self, pipeline: Pipeline, batch: list[Record]) -> bool:
-        """Commits together with a pipeline's batch. Returns `False` if the member has lost a partition; the batch is then read again."""
-        return wait(self._native.commit_with(pipeline._native, batch))
+        """Like `commit`, together with a pipeline's batch. Returns `False` if the member has lost a partition; the batch is then read again."""
+        return wait(self._native.commit_with(getattr(pipeline, "_native", pipeline), batch))
+
+    def close(self) -> None:
+        """Aborts the transaction in the background, unless it has committed."""
+        wait(self._native.close())
 
     def __exit__(self, *exception: object) -> None:
-        if exception[1] is None and not self._native.is_ending():
-            self.commit()
-        else:
+        try:
+            if exception[1] is None and not self._native.is_ending():
+                self.commit()
+        finally:
             self.close()
 
 
@@ -162,7 +167,7 @@ class TransactionalProducer(Resource[_native.TransactionalProducer]):
     begin = opener(_native.TransactionalProducer.begin, Transaction)
 
     def close(self, *, timeout: Seconds | None = None) -> None:
-        """Waits until the last transaction has ended, so that it holds back no reader."""
+        """Waits until the last transaction has ended, so that it holds back no reader. Aborts an open one, and raises then."""
         wait(self._native.close(timeout))
 
     def __exit__(self, *exception: object) -> None:

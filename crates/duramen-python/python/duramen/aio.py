@@ -192,13 +192,18 @@ class Transaction(Resource[_native.Transaction]):
     abort = method(_native.Transaction.abort)
 
     async def commit_with(self, pipeline: Pipeline, batch: list[Record]) -> bool:
-        """Commits together with a pipeline's batch. Returns `False` if the member has lost a partition; the batch is then read again."""
-        return await wait(self._native.commit_with(pipeline._native, batch))
+        """Like `commit`, together with a pipeline's batch. Returns `False` if the member has lost a partition; the batch is then read again."""
+        return await wait(self._native.commit_with(getattr(pipeline, "_native", pipeline), batch))
+
+    async def close(self) -> None:
+        """Aborts the transaction in the background, unless it has committed."""
+        await wait(self._native.close())
 
     async def __aexit__(self, *exception: object) -> None:
-        if exception[1] is None and not self._native.is_ending():
-            await self.commit()
-        else:
+        try:
+            if exception[1] is None and not self._native.is_ending():
+                await self.commit()
+        finally:
             await self.close()
 
 
@@ -208,7 +213,7 @@ class TransactionalProducer(Resource[_native.TransactionalProducer]):
     begin = opener(_native.TransactionalProducer.begin, Transaction)
 
     async def close(self, *, timeout: Seconds | None = None) -> None:
-        """Waits until the last transaction has ended, so that it holds back no reader."""
+        """Waits until the last transaction has ended, so that it holds back no reader. Aborts an open one, and raises then."""
         await wait(self._native.close(timeout))
 
     async def __aexit__(self, *exception: object) -> None:
