@@ -29,4 +29,6 @@ pub use node::NodeTls;
 #[cfg(feature = "server")]
 pub use server::Plaintext;
 #[cfg(feature = "server")]
+pub use store::Advertised;
+#[cfg(feature = "server")]
 pub use trust::{CA_FILE, CRL_FILE};

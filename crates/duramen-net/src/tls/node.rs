@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 
 use super::client;
 use super::server::{Pacer, Plaintext, Role, TlsServer};
-use super::store::Store;
+use super::store::{Advertised, Store};
 use crate::acceptor::Acceptor;
 use crate::filtered::Filter as _;
 use crate::limits;
@@ -20,7 +20,7 @@ use crate::tls_error::TlsError;
 /// When the node's certificate expires, in seconds since 1970.
 const EXPIRY: &str = "duramen_tls_certificate_expiry_timestamp_seconds";
 
-/// 1 while the files cannot be used and the node keeps its previous certificates.
+/// 1 while the node keeps the previous contents of a file, or its CAs reject its own certificate.
 const RELOAD_FAILING: &str = "duramen_tls_reload_failing";
 
 /// The certificates of a node. As a [`Net`], it connects only to other nodes.
@@ -73,14 +73,14 @@ impl NodeTls {
     }
 
     /// Reloads changed files and closes connections that are no longer trusted. Never returns.
-    /// A new certificate must keep those hosts of `addresses` that the current one has.
-    pub async fn watch(self, addresses: Arc<[String]>) {
+    pub async fn watch(self, advertised: Advertised) {
+        let advertised = Arc::new(advertised);
         let mut reported = None;
         loop {
             let store = Arc::clone(&self.store);
-            let addresses = Arc::clone(&addresses);
+            let advertised = Arc::clone(&advertised);
             let reload = move || {
-                let reloaded = store.reload(&addresses);
+                let reloaded = store.reload(&advertised);
                 store.close_untrusted();
                 reloaded.err()
             };

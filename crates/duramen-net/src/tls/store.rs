@@ -9,10 +9,19 @@ use duramen_env::panics::poisoned;
 use rustls::pki_types::CertificateDer;
 
 use super::filters::Revocable;
-use super::trust::{self, Files, Trust};
+use super::trust::{self, Files, Part, Trust};
 use crate::flag::Flag;
 use crate::remote::Certificate;
 use crate::tls_error::TlsError;
+
+/// The addresses that a node advertises, as `host:port`.
+#[derive(Debug, Default)]
+pub struct Advertised {
+    /// The address for other nodes. A renewed certificate that loses its host is refused.
+    pub peer: String,
+    /// The addresses for clients. Losing one of their hosts only causes a warning.
+    pub clients: Vec<String>,
+}
 
 pub(super) struct Store {
     pub(super) env: Env,
@@ -23,7 +32,7 @@ pub(super) struct Store {
 
 struct State {
     trust: Arc<Trust>,
-    last_read: Arc<Files>,
+    last_read: Files,
     open: Vec<Open>,
 }
 
@@ -43,8 +52,12 @@ impl fmt::Debug for Store {
 
 impl Store {
     pub(super) fn open(env: &Env, dir: &Path, node: u64) -> Result<Self, TlsError> {
-        let last_read = Arc::new(Files::read(&*env.disk, dir, node)?);
-        let trust = Arc::new(Trust::new(Arc::clone(&last_read), node)?);
+        let mut last_read = Files::default();
+        for part in Part::ALL {
+            last_read.read(part, &*env.disk, dir, node)?;
+        }
+        let trust = Arc::new(Trust::new(last_read.clone(), node)?);
+        trust.own_check.clone()?;
         let state = Mutex::new(State { trust, last_read, open: Vec::new() });
         Ok(Self { env: env.clone(), dir: dir.to_owned(), node, state })
     }
@@ -74,25 +87,62 @@ impl Store {
     }
 
     /// Reads the files. Changed files are used when two calls in a row have read the same contents,
-    /// because half of a list of CAs is also valid. They must not lose a host of `addresses`.
-    pub(super) fn reload(&self, addresses: &[String]) -> Result<(), TlsError> {
-        let files = Arc::new(Files::read(&*self.env.disk, &self.dir, self.node)?);
-        let previous = std::mem::replace(&mut self.state().last_read, Arc::clone(&files));
-        let current = self.trust();
-        if files == previous && files != current.files {
-            let trust = Arc::new(Trust::new(files, self.node)?);
-            for address in addresses {
-                if current.is_valid_for(address) && !trust.is_valid_for(address) {
-                    return Err(TlsError::Invalid(format!(
-                        "the new certificate lacks the host of {address}, which the node advertises"
-                    )));
-                }
+    /// because half of a list of CAs is also valid. A faulty part keeps its previous contents, and
+    /// never delays another part, such as a revocation. Returns the first fault.
+    pub(super) fn reload(&self, advertised: &Advertised) -> Result<(), TlsError> {
+        let before = self.trust();
+        let mut files = before.files.clone();
+        let mut result = Ok(());
+        for part in Part::ALL {
+            result = result.and(files.read(part, &*self.env.disk, &self.dir, self.node));
+        }
+        let previous = std::mem::replace(&mut self.state().last_read, files.clone());
+        if files != previous {
+            return result;
+        }
+        let mut trust = Arc::clone(&before);
+        for part in Part::ALL {
+            match self.renew(&trust, part, &files, &advertised.peer) {
+                Ok(renewed) => trust = renewed,
+                Err(error) => result = result.and(Err(error)),
             }
-            self.state().trust = trust;
+        }
+        if !Arc::ptr_eq(&trust, &before) {
+            self.state().trust = Arc::clone(&trust);
             let (event, dir) = ("certificates", self.dir.display());
             tracing::info!(target: "audit", event, %dir, "reloaded the certificates");
+            for address in advertised.clients.iter().filter(|it| loses_host(&before, &trust, it)) {
+                tracing::warn!(
+                    "the new certificate lacks the host of {address}, so clients that check it \
+                     cannot connect"
+                );
+            }
         }
-        Ok(())
+        result.and(trust.own_check.clone())
+    }
+
+    /// Returns `current` with one part of `files`.
+    fn renew(
+        &self,
+        current: &Arc<Trust>,
+        part: Part,
+        files: &Files,
+        peer: &str,
+    ) -> Result<Arc<Trust>, TlsError> {
+        let files = current.files.with(part, files);
+        if files == current.files {
+            return Ok(Arc::clone(current));
+        }
+        let renewed = Trust::new(files, self.node)?;
+        if part == Part::Identity {
+            renewed.own_check.clone()?;
+        }
+        if loses_host(current, &renewed, peer) {
+            return Err(TlsError::Invalid(format!(
+                "the new certificate lacks the host of {peer}, so other nodes could not connect"
+            )));
+        }
+        Ok(Arc::new(renewed))
     }
 
     /// Ends the connections whose certificates have expired, were revoked, or have lost their CA.
@@ -120,4 +170,8 @@ impl Store {
             tracing::warn!(target: "audit", event, closed, "closed untrusted connections");
         }
     }
+}
+
+fn loses_host(before: &Trust, after: &Trust, address: &str) -> bool {
+    before.is_valid_for(address) && !after.is_valid_for(address)
 }

@@ -15,7 +15,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 use tonic::service::Routes;
 
-use super::{Authority, ClientTls, Issued, NodeTls, Plaintext, Subject, TlsNet, client, pem};
+use super::{
+    Advertised, Authority, ClientTls, Issued, NodeTls, Plaintext, Subject, TlsNet, client, pem,
+};
 use crate::acceptor::{Acceptor, Alpn};
 use crate::channel::Channel;
 use crate::limits;
@@ -89,9 +91,9 @@ impl Node {
     fn replace(&self, name: &str, text: &str) -> Result<(), TlsError> {
         std::fs::write(self.dir.path().join(name), text).unwrap();
         let (store, before) = (&self.tls.store, self.tls.store.trust());
-        store.reload(&[])?;
+        store.reload(&Advertised::default())?;
         assert!(Arc::ptr_eq(&before, &store.trust()), "the file may be incomplete");
-        store.reload(&[])?;
+        store.reload(&Advertised::default())?;
         store.close_untrusted();
         Ok(())
     }
@@ -307,7 +309,8 @@ async fn revocation_ends_open_connections_in_both_directions() {
     incoming.2.mark_authenticated();
     kept.2.mark_authenticated();
     std::fs::write(node.dir.path().join("crl.pem"), ca.crl(&[&user, &other.own])).unwrap();
-    let _watching = Env::real().tasks.request("test-watch", node.tls.clone().watch([].into()));
+    let watch = node.tls.clone().watch(Advertised::default());
+    let _watching = Env::real().tasks.request("test-watch", watch);
     assert_aborted(&mut incoming.1).await;
     assert_aborted(&mut outgoing.0).await;
     kept.1.write_u8(1).await.unwrap();

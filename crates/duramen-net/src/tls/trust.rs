@@ -33,7 +33,7 @@ const KEY_FILE: &str = "node.key";
 pub(super) const NODE_URI: &str = "duramen://node/";
 
 /// The contents of a node's certificate directory.
-#[derive(PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub(super) struct Files {
     ca: Vec<u8>,
     chain: Vec<u8>,
@@ -42,8 +42,30 @@ pub(super) struct Files {
     crl: Option<Vec<u8>>,
 }
 
+/// Files that are renewed together, whatever happens to the others.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Part {
+    Ca,
+    ClientCa,
+    Crl,
+    /// The node's certificate and its key.
+    Identity,
+}
+
+impl Part {
+    /// The identity is last, because the other parts decide whether it is valid.
+    pub(super) const ALL: [Self; 4] = [Self::Ca, Self::ClientCa, Self::Crl, Self::Identity];
+}
+
 impl Files {
-    pub(super) fn read(disk: &dyn Disk, dir: &Path, node: u64) -> Result<Self, TlsError> {
+    /// Reads the files of one part. After an error, the part is unchanged.
+    pub(super) fn read(
+        &mut self,
+        part: Part,
+        disk: &dyn Disk,
+        dir: &Path,
+        node: u64,
+    ) -> Result<(), TlsError> {
         let read = |name: &str| {
             let file = disk.open(&dir.join(name), OpenMode::Read)?;
             match usize::try_from(file.len()?) {
@@ -61,19 +83,40 @@ impl Files {
             Err(error) if error.kind() == io::ErrorKind::NotFound => required(name),
             other => other.map_err(TlsError::invalid(name)),
         };
-        Ok(Self {
-            ca: required(CA_FILE)?,
-            chain: own(NODE_FILE)?,
-            key: own(KEY_FILE)?,
-            client_ca: optional(CLIENT_CA_FILE)?,
-            crl: optional(CRL_FILE)?,
-        })
+        match part {
+            Part::Ca => self.ca = required(CA_FILE)?,
+            Part::ClientCa => self.client_ca = optional(CLIENT_CA_FILE)?,
+            Part::Crl => self.crl = optional(CRL_FILE)?,
+            Part::Identity => {
+                let chain = own(NODE_FILE)?;
+                self.key = own(KEY_FILE)?;
+                self.chain = chain;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns these files with one part of `other`.
+    pub(super) fn with(&self, part: Part, other: &Self) -> Self {
+        let mut files = self.clone();
+        match part {
+            Part::Ca => files.ca.clone_from(&other.ca),
+            Part::ClientCa => files.client_ca.clone_from(&other.client_ca),
+            Part::Crl => files.crl.clone_from(&other.crl),
+            Part::Identity => {
+                files.chain.clone_from(&other.chain);
+                files.key.clone_from(&other.key);
+            }
+        }
+        files
     }
 }
 
 /// The configurations for all connections of a node.
 pub(super) struct Trust {
-    pub(super) files: Arc<Files>,
+    pub(super) files: Files,
+    /// Whether other nodes with these files accepted the node's certificate when they were parsed.
+    pub(super) own_check: Result<(), TlsError>,
     /// When the node's own certificate expires.
     pub(super) expires_at_ms: i64,
     pub(super) outgoing: Arc<ClientConfig>,
@@ -87,8 +130,8 @@ pub(super) struct Trust {
 }
 
 impl Trust {
-    /// Parses the files. They must contain a valid certificate of `node`.
-    pub(super) fn new(files: Arc<Files>, node: u64) -> Result<Self, TlsError> {
+    /// Parses the files, and checks the certificate of `node` for [`Self::own_check`].
+    pub(super) fn new(files: Files, node: u64) -> Result<Self, TlsError> {
         let mut roots = pem::roots(CA_FILE, &files.ca)?;
         let cluster = Arc::new(roots.clone());
         if let Some(client_ca) = &files.client_ca {
@@ -110,7 +153,8 @@ impl Trust {
             .build()
             .map_err(TlsError::invalid(CRL_FILE))?;
         let identity = pem::identity(NODE_FILE, &files.chain, &files.key)?;
-        let expires_at_ms = check_own(&*node_verifier, &identity.cert, node)?.expires_at_ms;
+        let own_check = check_own(&*node_verifier, &identity.cert, node);
+        let expires_at_ms = parse(&identity.cert)?.expires_at_ms;
         let identity = Arc::new(SingleCertAndKey::from(identity));
         let mut outgoing = ClientConfig::builder_with_provider(pem::provider())
             .with_safe_default_protocol_versions()
@@ -121,6 +165,7 @@ impl Trust {
         outgoing.resumption = Resumption::disabled();
         Ok(Self {
             files,
+            own_check,
             expires_at_ms,
             outgoing: Arc::new(outgoing),
             peers: server_config(&identity, &node_verifier, Some(HTTP2))?,
@@ -173,11 +218,11 @@ fn check_own(
     verifier: &dyn ClientCertVerifier,
     chain: &[CertificateDer<'_>],
     node: u64,
-) -> Result<Certificate, TlsError> {
+) -> Result<(), TlsError> {
     verify(verifier, chain).map_err(TlsError::invalid("other nodes would reject node.pem"))?;
     let own = parse(chain)?;
     Err(TlsError::Invalid(match own.node {
-        Some(id) if id == node => return Ok(own),
+        Some(id) if id == node => return Ok(()),
         Some(id) => format!("{NODE_FILE} is the certificate of node {id}, but this is node {node}"),
         None => format!("{NODE_FILE} must have the URI {NODE_URI}{node} as an alternative name"),
     }))

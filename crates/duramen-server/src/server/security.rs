@@ -8,7 +8,7 @@ use duramen_broker::{Broker, SecurityOptions};
 use duramen_command::error::CliError;
 use duramen_command::{output, private_file};
 use duramen_env::{Env, TaskHandle};
-use duramen_net::tls::{CA_FILE, NodeTls, Plaintext};
+use duramen_net::tls::{Advertised, CA_FILE, NodeTls, Plaintext};
 use duramen_report::shell::{Command, duramen};
 
 use super::config::ServerConfig;
@@ -76,10 +76,12 @@ impl Security {
         }
         let path = config.dir.join(SETUP_TOKEN_FILE);
         let setup = offer_setup(env.clone(), Arc::clone(broker), path, create);
-        let mut addresses = vec![config.advertise_peer.clone()];
-        addresses.extend(client_addresses(config).cloned());
+        let advertised = Advertised {
+            peer: config.advertise_peer.clone(),
+            clients: client_addresses(config).cloned().collect(),
+        };
         let mut tasks = vec![
-            env.tasks.critical("tls-watch", tls.watch(addresses.into())),
+            env.tasks.critical("tls-watch", tls.watch(advertised)),
             env.tasks.critical("setup-token", setup),
         ];
         if let Some(jwks) = config.security.jwks.clone() {
