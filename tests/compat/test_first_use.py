@@ -9,7 +9,7 @@ import subprocess
 
 import pytest
 from http_api import Api
-from secured import ADMIN, GRPC, HOST, HTTP, PATIENCE, PEER, PROGRAM, Servers, wait_for
+from secured import ADMIN, GRPC, HOST, HTTP, PATIENCE, PEER, PROGRAM, Servers, freeze, wait_for
 
 
 @pytest.fixture
@@ -158,6 +158,36 @@ def test_renewed_certificate_must_keep_the_hosts_of_its_node(tmp_path):
         wait_for(lambda: "reloaded the certificates" in servers.read("1.log"))
 
 
+@pytest.mark.parametrize("fault", ["client host", "peer host", "own certificate", "node.key", "ca.pem"])
+def test_revocation_takes_effect_despite_a_faulty_renewal(tmp_path, fault):
+    def is_revoked():
+        login = "--tls-ca ca.pem --tls-cert certs/client-billing/client.pem --tls-key certs/client-billing/client.key"
+        with servers.spawn(f"topic list --timeout 2s {login}", stdout=subprocess.DEVNULL, stderr=subprocess.PIPE) as process:
+            return "revoked" in process.stderr.read()
+
+    with Servers(tmp_path, 1, "--advertise-kafka localhost:2") as servers:
+        servers.run(f"certs create --node 1={HOST},localhost --client billing", "")
+        shutil.copy(tmp_path / "certs/ca.pem", tmp_path)
+        servers.start([1])
+        assert not is_revoked()
+        warning = "keeping the previous certificates"
+        if fault == "client host":
+            servers.run(f"certs create --node 1={HOST}", "")
+            warning = "lacks the host of localhost:2, so clients"
+        elif fault == "peer host":
+            servers.run("certs create --node 1=localhost", "")
+        elif fault == "own certificate":
+            servers.run("certs revoke --node 1", "")
+        elif fault == "node.key":
+            (tmp_path / "certs/node-1/node.key").unlink()
+        else:
+            (tmp_path / "certs/node-1/ca.pem").write_text("damaged")
+        wait_for(lambda: warning in servers.read("1.log"), patience=15)
+        servers.run("certs revoke --client billing", "")
+        wait_for(is_revoked, patience=15)
+        assert ("keeping the previous" in servers.read("1.log")) == (fault != "client host")
+
+
 def test_request_suggests_a_longer_timeout_only_after_a_timeout(one):
     one.run("queue create asked", "")
     with one.spawn("queue work asked --count 1 --reply -- /bin/false") as worker:
@@ -187,6 +217,36 @@ def test_read_that_loses_its_leader_ends_with_an_error(three, killed):
         end = json.loads(response.read().splitlines()[-1])["end"]
     assert end["reason"] == "error" and end["remaining"] > 0
     assert end["error"] == {"error": "UNAVAILABLE", "text": "could not read large/0: no leader has answered", "hint": None}
+
+
+def test_read_continues_after_an_election(three):
+    (three.home / "input").write_text(("x" * 500_000 + "\n") * 80)
+    three.run("produce orders --file input", "")
+    three.run("topic lead orders --partition 0 --to 3", "")
+    with Api(f"{HOST}:{three.port(1, HTTP)}").open("GET", "/v1/topics/orders/records", full="true", seconds=60) as response:
+        assert json.loads(response.readline())["offset"] == 0
+        # The next fetch is sent, and never answered.
+        freeze(three.processes[3].pid)
+        end = json.loads(response.read().splitlines()[-1])["end"]
+    assert (end["reason"], end["matched"]) == ("end", 80), end
+
+
+def test_tail_names_a_partition_while_it_has_no_leader(three):
+    def wait_until_unavailable(expected):
+        assert any(it["progress"]["unavailable"] == expected for it in lines if "progress" in it)
+
+    three.run("topic create tailed --partitions 1 --replicas 2", "")
+    [partition] = three.json("topic describe tailed", "")["partitions"]
+    [other] = set(three.ids) - set(partition["replicas"])
+    with Api(f"{HOST}:{three.port(other, HTTP)}").open("GET", "/v1/topics/tailed/records", follow="true", seconds=60) as response:
+        lines = map(json.loads, response)
+        kill(three, partition["leader"])
+        wait_until_unavailable([0])
+        three.start([partition["leader"]], "off")
+        wait_until_unavailable([])
+        (three.home / "input").write_text("a\n")
+        three.run("produce tailed --file input", "")
+        assert next(it["value"] for it in lines if "offset" in it) == "a"
 
 
 def test_results_are_in_words(one):

@@ -30,6 +30,8 @@ export class Reader {
   remaining = null;
   /** Further offsets that wait for an open transaction. */
   heldBack = 0;
+  /** The partitions that a tail cannot read at the moment. @type {number[]} */
+  unavailable = [];
   /** "reading", "paused", or the reason why the node stopped: "end", "limit", "time" or "error". */
   state = "paused";
   /** @type {unknown} */
@@ -92,7 +94,8 @@ export class Reader {
           pending.push(line);
           continue;
         }
-        const { examined, matched, skipped, remaining, held_back, position } = "end" in line ? line.end : line.progress;
+        const progress = "end" in line ? line.end : line.progress;
+        const { examined, matched, skipped, remaining, held_back, position } = progress;
         this.records = [...this.records, ...pending.splice(0)].slice(this.isTail ? -TAIL_RECORDS : -RECORDS_MAX);
         this.totals = {
           examined: before.examined + examined,
@@ -100,6 +103,7 @@ export class Reader {
           skipped: before.skipped + skipped,
         };
         [this.remaining, this.heldBack, this.#position] = [remaining, held_back, position];
+        this.unavailable = progress.unavailable;
         if ("end" in line) return this.#enter(line.end.reason, line.end.error && new ApiError(line.end.error));
         this.changed();
       }
@@ -110,6 +114,7 @@ export class Reader {
   /** @param {string} state @param {unknown} [error] */
   #enter(state, error = null) {
     [this.state, this.error] = [state, error];
+    this.unavailable = [];
     this.changed();
   }
 }

@@ -206,6 +206,25 @@ def test_tail_resumes_after_a_pause_and_a_hidden_tab(page, nodes, proxy, name):
     page.until(lambda: values() == ["hidden", "paused", "new", "old"])
 
 
+def test_tail_names_a_partition_without_a_leader(page, nodes, name):
+    nodes.command(f"topic create {name} --partitions 1 --replicas 2")
+    [partition] = nodes.query(f"topic describe {name}")["partitions"]
+    # The browser uses node 1.
+    victim = max(partition["replicas"])
+    nodes.produce(name, [{"value": "old"}])
+    page.open(f"messages?topic={name}", "1 record")
+    page.click("Follow")
+    page.see("following")
+    nodes.produce(name, [{"value": "new"}])
+    page.see("2 records")
+    nodes.kill(victim)
+    try:
+        page.see("Partition 0 is unavailable")
+    finally:
+        nodes.start([victim], mode="off")
+    page.until(lambda: "is unavailable" not in page.text())
+
+
 def test_one_switch_sets_the_time_zone(page, nodes, name):
     nodes.topic(name, 1, [{"timestamp": 1_768_478_400_123, "value": "noon"}])
     page.devtools("Emulation.setTimezoneOverride", timezoneId="Asia/Kolkata")

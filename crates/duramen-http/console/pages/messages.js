@@ -203,7 +203,17 @@ class Browser {
         "They cannot be read or searched until it ends.",
         linkButton("Show transactions", "#/transactions", "small"),
       );
-    render(this.status, [this.drawStatus(reader, isNewestFirst), held]);
+    const partitions = reader.unavailable.join(", ");
+    const unavailable =
+      reader.unavailable.length > 0 &&
+      notice(
+        "warning",
+        reader.unavailable.length === 1
+          ? `Partition ${partitions} is unavailable`
+          : `Partitions ${partitions} are unavailable`,
+        "New records appear when a leader answers again.",
+      );
+    render(this.status, [this.drawStatus(reader, isNewestFirst), held, unavailable]);
     render(
       this.results,
       records.length === 0

@@ -1,5 +1,6 @@
 //! Reads, searches and follows the records of a topic.
 
+mod cursor;
 pub(super) mod format;
 mod reader;
 pub(super) mod scan;
@@ -17,8 +18,9 @@ use http::header::ACCEPT;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
+use self::cursor::Cursor;
 use self::format::{Decoders, RecordJson, Size};
-use self::reader::{Cursor, Reader, Stop};
+use self::reader::{Reader, Stop};
 use self::search::Search;
 use super::list::within;
 use super::offsets::{Located, select};
@@ -119,7 +121,8 @@ pub(super) async fn read(context: Context, mut query: ReadQuery, _: Nothing) -> 
             (_, Some(offset)) if query.partition.is_some() => {
                 existing(offset, &found)?.max(found.log_start)
             }
-            (_, Some(offset)) => offset.min(found.end).max(found.log_start),
+            (_, Some(offset)) if offset > found.high_watermark => found.end,
+            (_, Some(offset)) => offset.max(found.log_start),
             _ => found.offset,
         };
         held_back = held_back.saturating_add(found.high_watermark.saturating_sub(found.end));

@@ -1,8 +1,7 @@
 //! Merges the partitions of a read into one stream of lines.
 //!
-//! In each partition: position ≤ `next`. The buffer holds the matches between the two. A position is
-//! reported only after all matches before it, so a read that continues there repeats and misses
-//! nothing.
+//! A position is reported only after all matches before it, so a read that continues there repeats
+//! and misses nothing.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -11,10 +10,8 @@ use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
-use duramen_broker::{BrokerError, ErrorCode, PlainRecords, Position};
+use duramen_broker::{BrokerError, ErrorCode, Position};
 use duramen_metadata::Topic;
-use duramen_net::charged;
-use duramen_net::limits::UNCOUNTED_BYTES;
 use duramen_report::objects::ErrorJson;
 use duramen_types::ErrorKind;
 use futures::{StreamExt as _, stream};
@@ -25,8 +22,8 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::format::{Decoders, Known, RecordJson, Size};
-use super::scan::{self, SEARCH_FETCH_BYTES};
+use super::cursor::{Cursor, FillError, Source};
+use super::format::{Decoders, RecordJson, Size};
 use super::search::Search;
 use crate::limits;
 use crate::v1::offsets::select;
@@ -46,47 +43,6 @@ pub(super) struct Stop {
     pub(super) sample: Option<usize>,
     pub(super) records: Option<usize>,
     pub(super) time: Option<Duration>,
-}
-
-pub(super) struct Cursor {
-    partition: u32,
-    /// The next offset to fetch, and the offset at which to stop.
-    next: u64,
-    end: u64,
-    /// The time of the last examined record. It stands for that of the next match.
-    time: i64,
-    buffer: VecDeque<Match>,
-    /// Since when the next record cannot be read, for lack of a leader or from the tier.
-    unreadable_since: Option<Instant>,
-}
-
-struct Match {
-    offset: u64,
-    time: i64,
-    line: Bytes,
-}
-
-/// Why a buffer was not filled.
-enum FillError {
-    Broker(BrokerError),
-    /// The filter needs the value of the next record, and its schema is unavailable.
-    NoSchema,
-}
-
-impl From<BrokerError> for FillError {
-    fn from(error: BrokerError) -> Self {
-        Self::Broker(error)
-    }
-}
-
-/// What all partitions of a read share.
-struct Source {
-    context: Context,
-    topic: Arc<Topic>,
-    search: Search,
-    size: Size,
-    decoders: Decoders,
-    _slot: Arc<()>,
 }
 
 pub(in crate::v1) struct Reader {
@@ -137,37 +93,11 @@ struct Progress {
     remaining: u64,
     /// Further offsets that cannot be read before an open transaction ends.
     held_back: u64,
+    /// The partitions that a tail has not been able to read for five seconds, usually for lack of a
+    /// leader. It keeps trying.
+    unavailable: Vec<u32>,
     /// Where another read can continue.
     position: String,
-}
-
-impl Cursor {
-    pub(super) const fn new(partition: u32, next: u64, end: u64) -> Self {
-        Self {
-            partition,
-            next,
-            end,
-            time: i64::MIN,
-            buffer: VecDeque::new(),
-            unreadable_since: None,
-        }
-    }
-
-    fn position(&self) -> u64 {
-        self.buffer.front().map_or(self.next, |found| found.offset)
-    }
-
-    fn needs_fetch(&self) -> bool {
-        self.buffer.is_empty() && self.next < self.end
-    }
-
-    /// Orders the partitions by their next match. Returns `None` at the end.
-    fn rank(&self) -> Option<(i64, bool)> {
-        self.buffer
-            .front()
-            .map(|it| (it.time, false))
-            .or(self.needs_fetch().then_some((self.time, true)))
-    }
 }
 
 impl Reader {
@@ -219,7 +149,10 @@ impl Reader {
     /// Reads for about one burst. Returns the reason if the read has ended.
     async fn advance(&mut self) -> Reply<Option<&'static str>> {
         let is_idle = self.first().is_none();
-        if self.stop.follows && (is_idle || self.stop.sample.is_some()) {
+        // The backlog of other partitions must not delay the retry of a failed one.
+        let is_retry_due = self.polled.elapsed() >= limits::BURST_INTERVAL
+            && self.cursors.iter().any(|it| it.unavailable_since.is_some() && it.next >= it.end);
+        if self.stop.follows && (is_idle || is_retry_due || self.stop.sample.is_some()) {
             sleep_until(self.polled + limits::BURST_INTERVAL).await;
             self.poll_ends().await?;
         }
@@ -293,7 +226,7 @@ impl Reader {
             .fold(0, u64::saturating_add);
         let newest = self.stop.sample.filter(|_| !search.is_selective());
         for cursor in &mut self.cursors {
-            cursor.end = found.get(&cursor.partition).map_or(cursor.end, |it| it.end);
+            cursor.set_end(found.get(&cursor.partition).map(|it| it.end));
             if let Some(count) = newest.filter(|_| cursor.buffer.is_empty()) {
                 let jump = cursor.end.saturating_sub(count as u64).saturating_sub(cursor.next);
                 cursor.next += jump;
@@ -341,9 +274,10 @@ impl Reader {
                 BrokerError::Throttled(_) => delay = limits::BURST_INTERVAL,
                 // The next poll of the ends retries the partition.
                 _ if self.stop.follows && error.kind() == ErrorKind::Retry => {
-                    cursor.end = cursor.next
+                    cursor.end = cursor.next;
+                    cursor.unavailable_since.get_or_insert(started);
                 }
-                BrokerError::NoLeader
+                BrokerError::NoLeader | BrokerError::UnknownOutcome
                     if cursor.unreadable_since.get_or_insert(started).elapsed()
                         < limits::LEADER_WAIT =>
                 {
@@ -373,6 +307,7 @@ impl Reader {
     }
 
     fn progress(&self) -> Progress {
+        let unavailable = self.cursors.iter().filter(|it| it.is_unavailable());
         Progress {
             examined: self
                 .cursors
@@ -384,6 +319,7 @@ impl Reader {
             skipped: self.skipped,
             remaining: self.cursors.iter().map(|it| it.end.saturating_sub(it.position())).sum(),
             held_back: self.held_back,
+            unavailable: unavailable.map(|it| it.partition).collect(),
             position: self.position(),
         }
     }
@@ -400,79 +336,6 @@ impl Reader {
         } else {
             self.output.push(line);
         }
-    }
-}
-
-impl Source {
-    /// Fetches once, and keeps at most `room` matches and about as many bytes.
-    async fn fill(
-        self: &Arc<Self>,
-        cursor: &mut Cursor,
-        room: (u64, usize),
-    ) -> Result<(), FillError> {
-        let bytes = if self.search.is_selective() {
-            SEARCH_FETCH_BYTES
-        } else {
-            room.1.min(SEARCH_FETCH_BYTES)
-        };
-        let place = (&*self.topic, cursor.partition);
-        let (plain, thread) = scan::fetch(&self.context, place, cursor.next, bytes).await?;
-        if plain.next_offset.get() <= cursor.next {
-            // A new leader may show less than the old one for a moment.
-            return Err(BrokerError::NoLeader.into());
-        }
-        let known = self.decoders.load(&self.context, &plain.records).await;
-        let (source, mut filled) =
-            (Arc::clone(self), Cursor::new(cursor.partition, cursor.next, cursor.end));
-        filled.time = cursor.time;
-        *cursor = thread.run(move || source.examine(filled, &plain, &known, room)).await?;
-        Ok(())
-    }
-
-    fn examine(
-        &self,
-        mut cursor: Cursor,
-        plain: &PlainRecords,
-        known: &Known,
-        (records_max, bytes_max): (u64, usize),
-    ) -> Result<Cursor, FillError> {
-        let (mut text, mut matches) = (Vec::new(), Vec::new());
-        cursor.next = plain.next_offset.get().min(cursor.end);
-        let started = Instant::now();
-        let records = plain.records.iter().take_while(|record| record.offset.get() < cursor.end);
-        for (examined, record) in records.enumerate() {
-            let is_full = text.len() >= bytes_max || matches.len() as u64 >= records_max;
-            let is_late = examined > 0 && started.elapsed() >= limits::EXAMINE_TIME;
-            let verdict =
-                if is_full || is_late { None } else { self.search.matches(record, known) };
-            let Some(is_match) = verdict else {
-                if examined == 0 && !is_full {
-                    return Err(FillError::NoSchema);
-                }
-                cursor.next = record.offset.get();
-                break;
-            };
-            cursor.time = record.timestamp.as_millis();
-            if is_match {
-                let json =
-                    RecordJson::new((&self.topic.name, cursor.partition), record, known, self.size);
-                let start = text.len();
-                serde_json::to_writer(&mut text, &json).expect("strings and numbers are JSON");
-                text.push(b'\n');
-                matches.push((record.offset.get(), cursor.time, start..text.len()));
-            }
-        }
-        text.shrink_to_fit();
-        // A read has many buffers, so the small ones count too.
-        let counted = if text.is_empty() { 0 } else { text.len().max(UNCOUNTED_BYTES + 1) };
-        let charge = self.context.account.take_now(counted).ok_or(BrokerError::Overloaded)?;
-        let text = charged(text.into(), charge);
-        let lines = matches.into_iter().map(|(offset, time, at)| Match {
-            offset,
-            time,
-            line: text.slice(at),
-        });
-        Ok(Cursor { buffer: lines.collect(), ..cursor })
     }
 }
 
