@@ -1,11 +1,15 @@
 """Ranges of offsets in `replay`, `group replay`, `consume` and the JSON API."""
 
+import json
 import os
+import signal
+import subprocess
 from collections.abc import Iterator
 
+import confluent_kafka
 import pytest
 from http_api import Api
-from secured import HOST, HTTP, Servers
+from secured import HOST, HTTP, PATIENCE, Servers, wait_for
 
 REPLAYS = ["replay orders", "group replay billing orders"]
 VALID = "orders has offsets from 0 to before 20 in partition 0"
@@ -103,3 +107,94 @@ def test_suggested_target_accepts_the_copy(node: Servers) -> None:
     suggested = node.run(copy, "", code=1).partition("try: duramen ")[2].partition(",")[0]
     node.run(suggested, "")
     assert node.run(copy, "").startswith("25 records")
+
+
+def interrupt(node: Servers, line: str) -> list[str]:
+    """Interrupts a replay after its first record. Returns what it has printed."""
+    with node.spawn(f"{line} --rate 1", stdout=subprocess.PIPE) as process:
+        first = process.stdout.readline()
+        process.send_signal(signal.SIGINT)
+        return (first + process.stdout.read()).split()
+
+
+@pytest.mark.parametrize("options", ["", "--from-offset 999", "--from-offset 1:0"])
+def test_resumed_replay_reads_no_other_partition(node: Servers, name: str, options: str) -> None:
+    replay = f"group replay {name} orders"
+    printed = interrupt(node, f"{replay} --from-offset 0:15")
+    assert printed + values(node, f"{replay} {options}") == [f"0/{it}" for it in range(15, 20)]
+    assert name not in node.run("group list", "")
+
+
+@pytest.mark.parametrize("options", ["--from-offset 0:17", "-p 0"])
+def test_resumed_replay_drops_no_partition(node: Servers, name: str, options: str) -> None:
+    replay = f"group replay {name} orders"
+    printed = interrupt(node, f"{replay} --from-offset 0:17,1:2") + values(node, f"{replay} {options}")
+    if options == "-p 0":
+        assert name in node.run("group list", "")
+        printed += values(node, replay)
+    assert sorted(printed) == ["0/17", "0/18", "0/19", "1/2", "1/3", "1/4"]
+    assert name not in node.run("group list", "")
+
+
+def test_saved_range_neither_excuses_another_nor_ends_with_it(node: Servers, name: str) -> None:
+    replay = f"group replay {name}"
+    printed = interrupt(node, f"{replay} orders --from-offset 0:15")
+    for other in ["orders -p 1", "trimmed"]:
+        assert "out of range" in node.run(f"{replay} {other} --from-offset 999", "", code=1)
+    assert len(values(node, f"{replay} trimmed")) == len(values(node, f"{replay} trimmed")) == 5
+    assert printed + values(node, f"{replay} orders") == [f"0/{it}" for it in range(15, 20)]
+
+
+@pytest.fixture
+def transaction(node: Servers, name: str) -> confluent_kafka.Producer:
+    """The topic `name` has the values 0 to 11 at these offsets. 5 is in the open transaction."""
+
+    def produce(numbers: range) -> None:
+        (node.home / "input").write_text("".join(f"{it}\n" for it in numbers))
+        node.run(f"produce {name} --file input", "")
+
+    node.create_topic(name, "")
+    produce(range(5))
+    producer = confluent_kafka.Producer(node.kafka() | {"transactional.id": name})
+    producer.init_transactions(PATIENCE)
+    producer.begin_transaction()
+    producer.produce(name, "5")
+    assert producer.flush(PATIENCE) == 0
+    produce(range(6, 12))
+    return producer
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "consume {} --follow --count 5 --offset 7",
+        "consume {} --follow --count 5 --offset 7 -p 0 -p 1",
+        "replay {} --from-offset 7 --to-offset 11",
+        "group replay billing {} --from-offset 7 --to-offset 11",
+    ],
+)
+def test_range_behind_an_open_transaction_is_read_after_it(node: Servers, name: str, transaction: confluent_kafka.Producer, line: str) -> None:
+    # The record of a second partition shows that the command has chosen its ranges.
+    node.run(f"topic alter {name} --partitions 2 --yes", "")
+    (node.home / "input").write_text("other\n" * 8)
+    node.run(f"produce {name} --partition 1 --file input", "")
+    process = node.processes[name] = node.spawn(line.format(name), stdout=subprocess.PIPE)
+    assert process.stdout.readline() == "other\n"
+    transaction.commit_transaction(PATIENCE)
+    assert process.stdout.read().split() == ["7", "8", "9", "10"]
+
+
+def test_copy_waits_for_an_open_transaction(node: Servers, name: str, transaction: confluent_kafka.Producer) -> None:
+    node.create_topic(f"{name}.copy", "")
+    process = node.processes[name] = node.spawn(f"replay {name} --from-offset 7 --to-offset 10 --to {name}.copy --state {name}")
+    wait_for(lambda: (node.home / name).exists() or process.poll() is not None)
+    transaction.commit_transaction(PATIENCE)
+    assert process.wait(PATIENCE) == 0
+    assert values(node, f"consume {name}.copy") == ["7", "8", "9"]
+
+
+def test_tail_starts_behind_an_open_transaction(node: Servers, name: str, transaction: confluent_kafka.Producer) -> None:
+    api = Api(f"{HOST}:{node.port(1, HTTP)}")
+    with api.open("GET", f"/v1/topics/{name}/records", offset=8, follow="true") as response:
+        transaction.commit_transaction(PATIENCE)
+        assert next(it["offset"] for it in map(json.loads, response) if "offset" in it) == 8

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use duramen_client::{
-    Admin, ClientError, Consumer, ConsumerBatch, ConsumerOptions, End, Offset, OffsetLimit,
-    OffsetSelection, PartitionId, Start, Timestamp,
+    Admin, Consumer, ConsumerBatch, ConsumerOptions, End, Offset, OffsetLimit, OffsetSelection,
+    PartitionId, Start, Timestamp,
 };
 use duramen_command::connect::ClientArgs;
 use duramen_command::context::Context;
@@ -227,27 +227,16 @@ impl ConsumeArgs {
         topic: &str,
         offset: Offset,
     ) -> Result<BTreeMap<PartitionId, Start>, CliError> {
-        let named = self.partition.iter().copied().map(PartitionId::new);
-        let asked = named.map(|id| (id, Start::Last(0))).collect();
-        let found = admin.list_offsets(topic, &asked).await?;
+        let mut from = OffsetLimit::default();
+        for &partition in &self.partition {
+            from.named.insert(PartitionId::new(partition), offset);
+        }
         if self.partition.is_empty() {
-            let from = OffsetLimit::all(offset);
-            admin.select_offsets(topic, &OffsetSelection { from, ..Default::default() }).await?;
+            from.others = Some(offset);
         }
-        let mut starts = BTreeMap::new();
-        for (partition, known) in found {
-            if offset > known.high_watermark && !self.partition.is_empty() {
-                return Err(CliError::Client(ClientError::OffsetOutOfRange {
-                    topic: topic.into(),
-                    partition,
-                    offset,
-                    log_start_offset: Some(known.log_start_offset),
-                    high_watermark: Some(known.high_watermark),
-                }));
-            }
-            starts.insert(partition, Start::Offset(offset.min(known.high_watermark)));
-        }
-        Ok(starts)
+        let selection = OffsetSelection { from, ..OffsetSelection::default() };
+        let ranges = admin.select_offsets(topic, &selection).await?.ranges();
+        Ok(ranges.into_iter().map(|(id, range)| (id, Start::Offset(range.start))).collect())
     }
 }
 

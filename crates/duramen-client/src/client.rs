@@ -23,7 +23,8 @@ use crate::{
     Producer, ProducerOptions, ProducerRecord, TimeRange,
 };
 
-/// A client of one cluster. Clones share their connections and metadata.
+/// A client of one cluster. Clones share their connections and metadata. A connection runs in the
+/// Tokio runtime that opened it, so a runtime that pauses stalls the others that use the client.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), duramen_client::ClientError> {
@@ -249,7 +250,8 @@ impl Client {
     }
 
     /// Starts a replay of a range of a topic with the name `GROUP.replay.ID`, or resumes it if it
-    /// was started before. Partitions that were added since are replayed up to their current end.
+    /// was started before. Partitions that were added since are replayed up to their current end,
+    /// unless the first run chose its partitions.
     ///
     /// # Errors
     /// [`ClientError::OffsetOutOfRange`] if the start is after the end of each partition;
@@ -265,7 +267,8 @@ impl Client {
         ReplayJob::new(Arc::clone(&self.cluster), (group, id, topic), options, None).await
     }
 
-    /// Like [`replay`](Self::replay), with a range of offsets for each partition to replay.
+    /// Like [`replay`](Self::replay), with a range of offsets for each partition to replay. A
+    /// partition that an earlier run has started keeps its first range.
     ///
     /// # Errors
     /// Those of `replay` and of [`Admin::resolve_offsets`].

@@ -18,12 +18,15 @@ use crate::admin::ranges::{OffsetLimit, OffsetSelection, Wanted};
 use crate::cluster::{Cluster, PinnedTopic};
 use crate::offset_metadata::{field, format_times, parse_times};
 use crate::{
-    Admin, ClientError, Consumer, ConsumerOptions, ConsumerRecord, End, OutOfRange, Start,
-    TimeRange, limits,
+    Admin, ClientError, CommittedOffset, Consumer, ConsumerOptions, ConsumerRecord, End,
+    OutOfRange, Start, TimeRange, limits,
 };
 
 /// Prefix of the end offset in the metadata of committed offsets.
 const END: &str = "replay-end=";
+
+/// Prefix of the word that marks a replay of chosen partitions.
+const CHOSEN: &str = "chosen=";
 
 /// The range and speed of a replay.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,7 +36,7 @@ pub struct ReplayOptions {
     /// The position before which to stop. Default: the end of each partition when the replay is
     /// first started. With a timestamp, the replay scans to that end for earlier timestamps.
     pub to: Start,
-    /// The partitions; `None` = all.
+    /// The partitions; `None` = all, or those that earlier runs of the replay have chosen.
     pub partitions: Option<Vec<PartitionId>>,
     /// Records per second; `None` = no limit.
     pub records_per_second: Option<u32>,
@@ -93,7 +96,7 @@ pub struct ReplayJob {
     name: String,
     consumer: Consumer,
     ends: BTreeMap<PartitionId, Offset>,
-    times: TimeRange,
+    scope: Scope,
     /// The offsets of the last commit.
     committed: BTreeMap<PartitionId, Offset>,
     committed_at: Instant,
@@ -103,6 +106,14 @@ pub struct ReplayJob {
 
 /// The next offset and the end offset of each partition.
 type Ranges = BTreeMap<PartitionId, (Offset, Offset)>;
+
+/// What the first run has selected. It is saved with each offset.
+#[derive(Clone, Copy, Debug)]
+struct Scope {
+    times: TimeRange,
+    /// Whether the run named its partitions. Otherwise the replay includes added ones.
+    is_chosen: bool,
+}
 
 impl ReplayJob {
     pub(crate) async fn new(
@@ -115,10 +126,14 @@ impl ReplayJob {
         let admin = GroupAdmin::new(Arc::clone(&cluster));
         let name = format!("{group}.replay.{id}");
         let pinned = cluster.pin_topic(topic).await?;
-        let all = || (0..pinned.partitions).map(PartitionId::new).collect();
-        let partitions: Vec<PartitionId> = options.partitions.clone().unwrap_or_else(all);
-        let (mut ranges, saved_times) = load(&admin, &name, pinned.id).await?;
-        let times = saved_times.unwrap_or_else(|| options.times());
+        let (mut ranges, saved) = load(&admin, &name, pinned.id).await?;
+        let is_chosen = options.partitions.is_some();
+        let scope = saved.unwrap_or(Scope { times: options.times(), is_chosen });
+        let partitions: Vec<PartitionId> = match &options.partitions {
+            Some(partitions) => partitions.clone(),
+            None if scope.is_chosen => ranges.keys().copied().collect(),
+            None => (0..pinned.partitions).map(PartitionId::new).collect(),
+        };
         ranges.retain(|partition, _| partitions.contains(partition));
         let fresh: Vec<PartitionId> =
             partitions.into_iter().filter(|id| !ranges.contains_key(id)).collect();
@@ -128,14 +143,14 @@ impl ReplayJob {
                     offsets.retain(|partition, _| fresh.contains(partition));
                     Admin::new(Arc::clone(&cluster)).resolve_offsets(topic, offsets).await?
                 }
-                None => plan(&cluster, &pinned, &fresh, &options, saved_times).await?,
+                None => plan(&cluster, &pinned, &fresh, &options, saved).await?,
             };
             let mut begin = Vec::new();
             for (id, Range { start, end }) in planned {
                 ranges.insert(id, (start, end));
                 let (topic, topic_id) = (Arc::clone(&pinned.name), pinned.id);
                 let partition = NamedPartition { topic, topic_id, partition: id };
-                begin.push(offset(partition, start, end, times));
+                begin.push(offset(partition, start, end, scope));
             }
             let refused = admin.commit(&name, &begin, None).await?;
             if let Some(refused) = refused.into_iter().next() {
@@ -148,7 +163,7 @@ impl ReplayJob {
             partitions: Some(ranges.keys().copied().collect()),
             starts,
             end: End::Offsets(ends.clone()),
-            times,
+            times: scope.times,
             out_of_range: OutOfRange::First,
             ..ConsumerOptions::default()
         };
@@ -162,7 +177,7 @@ impl ReplayJob {
             name,
             consumer,
             ends,
-            times,
+            scope,
             committed,
             committed_at: now,
             wait,
@@ -204,7 +219,7 @@ impl ReplayJob {
             let position = self.consumer.position(id)?;
             if self.committed.get(&id) != Some(&position) {
                 let partition = NamedPartition { topic: Arc::from(""), topic_id, partition: id };
-                offsets.push(offset(partition, position, end, self.times));
+                offsets.push(offset(partition, position, end, self.scope));
             }
         }
         if offsets.is_empty() {
@@ -226,6 +241,40 @@ impl ReplayJob {
     pub async fn close(mut self) -> Result<(), ClientError> {
         self.commit().await
     }
+
+    /// Deletes the progress after the last record, so that the same id starts again. Returns `false`
+    /// if the progress is kept, because other partitions of the topic are unfinished. Only the
+    /// command uses this.
+    ///
+    /// # Errors
+    /// Those of [`GroupAdmin::commit`] and [`GroupAdmin::delete_group`].
+    #[doc(hidden)]
+    pub async fn finish(mut self) -> Result<bool, ClientError> {
+        // The last offsets of a range may have no records.
+        for (&partition, &end) in &self.ends {
+            self.consumer.seek(partition, Start::Offset(end)).await?;
+        }
+        self.commit().await?;
+        let topic = self.consumer.topic_id();
+        let mut finished = Vec::new();
+        let mut has_other_topic = false;
+        for found in self.admin.describe(&self.name).await?.partitions {
+            let Some(committed) = found.committed else { continue };
+            if found.partition.topic_id != topic {
+                has_other_topic = true;
+            } else if committed.offset < saved_end(&committed) {
+                return Ok(false);
+            } else {
+                finished.push(found.partition);
+            }
+        }
+        if !has_other_topic {
+            self.admin.delete_group(&self.name).await?;
+            return Ok(true);
+        }
+        let refused = self.admin.delete_offsets(&self.name, &finished).await?;
+        refused.into_iter().next().map_or(Ok(true), |refused| Err(refused.error))
+    }
 }
 
 /// Returns the offsets to replay of partitions that no earlier run has planned.
@@ -234,57 +283,74 @@ async fn plan(
     topic: &PinnedTopic,
     partitions: &[PartitionId],
     options: &ReplayOptions,
-    saved_times: Option<TimeRange>,
+    saved: Option<Scope>,
 ) -> Result<BTreeMap<PartitionId, Range<Offset>>, ClientError> {
-    let times = saved_times.unwrap_or_else(|| options.times());
+    let times = saved.map_or_else(|| options.times(), |saved| saved.times);
     let ask = |start| partitions.iter().map(|id| (*id, start)).collect::<BTreeMap<_, _>>();
     let from = times.since.map_or(options.from, Start::Timestamp);
     let to = if times.until.is_some() { Start::Last(0) } else { options.to };
     let starts = cluster.list_offsets(topic, &ask(from)).await?;
     let ends = cluster.list_offsets(topic, &ask(to)).await?;
-    // A resumed replay plans only new partitions, which may well be shorter.
-    if saved_times.is_none()
-        && let Start::Offset(offset) = from
-    {
-        let selection = OffsetSelection {
-            partitions: partitions.to_vec(),
-            from: OffsetLimit::all(offset),
-            to: OffsetLimit::default(),
-        };
-        Admin::new(Arc::clone(cluster)).select_offsets(&topic.name, &selection).await?;
-    }
+    let limit = |position| match position {
+        Start::Offset(offset) => OffsetLimit::all(offset),
+        _ => OffsetLimit::default(),
+    };
+    let selection =
+        OffsetSelection { partitions: partitions.to_vec(), from: limit(from), to: limit(to) };
+    let admin = Admin::new(Arc::clone(cluster));
+    let selected = match admin.select_offsets(&topic.name, &selection).await {
+        Ok(selected) => selected.ranges(),
+        // A resumed replay plans only new partitions, which may well be shorter.
+        Err(ClientError::OffsetOutOfRange { .. }) if saved.is_some() => {
+            ends.iter().map(|(id, it)| (*id, it.high_watermark..it.high_watermark)).collect()
+        }
+        Err(error) => return Err(error),
+    };
     let mut ranges = BTreeMap::new();
-    for (id, from) in starts {
-        let Some(to) = ends.get(&id) else { continue };
-        let end = to.offset.min(to.high_watermark);
-        ranges.insert(id, from.offset.clamp(from.log_start_offset.min(end), end)..end);
+    for (id, Range { mut start, mut end }) in selected {
+        let (Some(first), Some(last)) = (starts.get(&id), ends.get(&id)) else { continue };
+        if !matches!(from, Start::Offset(_)) {
+            start = first.offset;
+        }
+        if !matches!(to, Start::Offset(_)) {
+            end = last.offset.min(last.high_watermark);
+        }
+        ranges.insert(id, start.max(first.log_start_offset).min(end)..end);
     }
     Ok(ranges)
 }
 
-/// Returns the remaining offsets and the time range of an earlier run, if there was one.
+/// Returns the remaining offsets and the scope of an earlier run, if there was one.
 async fn load(
     admin: &GroupAdmin,
     name: &str,
     topic: TopicId,
-) -> Result<(Ranges, Option<TimeRange>), ClientError> {
+) -> Result<(Ranges, Option<Scope>), ClientError> {
     let partitions = match admin.describe(name).await {
         Ok(found) => found.partitions,
         Err(error) if error.code() == Some(ErrorCode::UnknownGroup) => Vec::new(),
         Err(error) => return Err(error),
     };
-    let (mut ranges, mut times) = (Ranges::new(), None);
+    let mut ranges = Ranges::new();
+    let mut scope = None;
     for found in partitions.into_iter().filter(|found| found.partition.topic_id == topic) {
         let Some(committed) = found.committed else { continue };
-        let end = field(&committed.metadata, END).map_or(committed.offset, Offset::new);
-        ranges.insert(found.partition.partition, (committed.offset, end));
-        times = Some(parse_times(&committed.metadata));
+        ranges.insert(found.partition.partition, (committed.offset, saved_end(&committed)));
+        let is_chosen = field(&committed.metadata, CHOSEN).unwrap_or(false);
+        scope = Some(Scope { times: parse_times(&committed.metadata), is_chosen });
     }
-    Ok((ranges, times))
+    Ok((ranges, scope))
 }
 
-fn offset(partition: NamedPartition, at: Offset, end: Offset, times: TimeRange) -> GroupOffset {
-    let metadata = format!("{END}{end}{}", format_times(times));
+fn saved_end(committed: &CommittedOffset) -> Offset {
+    field(&committed.metadata, END).map_or(committed.offset, Offset::new)
+}
+
+fn offset(partition: NamedPartition, at: Offset, end: Offset, scope: Scope) -> GroupOffset {
+    let mut metadata = format!("{END}{end}{}", format_times(scope.times));
+    if scope.is_chosen {
+        metadata = format!("{metadata} {CHOSEN}true");
+    }
     GroupOffset { metadata, ..GroupOffset::new(partition, at) }
 }
 

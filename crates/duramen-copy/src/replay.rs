@@ -232,6 +232,12 @@ async fn print(
             biased;
             () = signals.next() => return Err(CliError::Interrupted),
             record = source.next() => record?,
+            // The next record may wait for a transaction, so print the buffered ones.
+            () = std::future::ready(()), if !buffer.is_empty() => {
+                output::write(buffer)?;
+                buffer.clear();
+                continue;
+            }
         };
         let Some(record) = record else { return Ok(()) };
         if !filter.matches_stored(&record) {

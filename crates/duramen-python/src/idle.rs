@@ -15,8 +15,8 @@ use crate::call::ABORTED;
 /// A program that polls with short timeouts asks the cluster only this often.
 const CONFIRMED_FOR: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// Twice the default time that a member has to return a partition.
-const REBALANCE_MAX: Duration = Duration::from_secs(120);
+/// Twice the default time that a member has to return a partition, or a transaction to end.
+const WAIT_MAX: Duration = Duration::from_secs(120);
 
 /// The answer to whether a consumer is idle.
 pub(crate) type Check = BoxFuture<'static, Result<bool, ClientError>>;
@@ -43,7 +43,7 @@ impl Idle {
             return Ok(());
         }
         let began = Instant::now();
-        while began.elapsed() < REBALANCE_MAX {
+        while began.elapsed() < WAIT_MAX {
             let check = Tasks::real().request("python-idle", ask().await);
             if check.finished().await.ok().flatten().ok_or(ABORTED)?? {
                 *lock(&self.confirmed_at) = Some(Instant::now());
@@ -52,8 +52,8 @@ impl Idle {
             }
             sleep(RETRY_INTERVAL).await;
         }
-        let what = "get the partitions of the group";
-        Err(ClientError::Timeout { what, after: REBALANCE_MAX, maybe_done: false, last: None })
+        let what = "wait for a rebalance or an open transaction";
+        Err(ClientError::Timeout { what, after: WAIT_MAX, maybe_done: false, last: None })
     }
 
     /// Forgets the confirmation, because there may be more to read.

@@ -3,15 +3,15 @@
 
 use clap::Args;
 use duramen_client::{
-    Client, ClientError, Offset, OffsetLimit, OffsetSelection, PartitionId, ReplayJob,
-    ReplayOptions, Start,
+    Client, ErrorCode, Offset, OffsetLimit, OffsetSelection, PartitionId, ReplayJob, ReplayOptions,
+    Start,
 };
 use duramen_command::connect::ClientArgs;
 use duramen_command::context::Context;
 use duramen_command::error::CliError;
 use duramen_command::render::{RenderArgs, Renderer, Shown};
 use duramen_command::signals::Signals;
-use duramen_command::{offsets, output, values};
+use duramen_command::{held_back, offsets, output, values};
 use duramen_types::time::TimeSpec;
 
 /// Options of `duramen group replay`.
@@ -54,11 +54,20 @@ pub(super) async fn run(args: &ReplayArgs, context: &Context) -> Result<(), CliE
     let client = args.client.connect(context).await?;
     let mut signals = Signals::with_forced_exit(&context.env)?;
     let mut job = signals.interruptible(args.start(&client, context)).await?;
+    held_back::note(&client.admin(), [args.topic.clone()]).await;
     let shadow = job.group().to_owned();
     let outcome = pump(&mut job, &renderer, &mut signals).await;
     if matches!(outcome, Err(CliError::OutputClosed)) {
         // Closing the replay would mark the unwritten record as processed.
         return outcome;
+    }
+    if outcome.is_ok() {
+        if !job.finish().await? {
+            output::note(&format!(
+                "other partitions are unfinished in {shadow}; continue without --partition"
+            ));
+        }
+        return Ok(());
     }
     job.close().await?;
     if matches!(outcome, Err(CliError::Interrupted)) {
@@ -66,9 +75,7 @@ pub(super) async fn run(args: &ReplayArgs, context: &Context) -> Result<(), CliE
             "the progress is saved in {shadow}; run the same command to continue"
         ));
     }
-    outcome?;
-    // The replay is complete, so the same command starts from the beginning.
-    Ok(client.groups().delete_group(&shadow).await?)
+    outcome
 }
 
 impl ReplayArgs {
@@ -77,33 +84,50 @@ impl ReplayArgs {
         let Self { group, id, topic, .. } = self;
         let selection = self.selection();
         let OffsetSelection { from, to, .. } = &selection;
-        let selected = match offsets::select(&client.admin(), topic, &selection).await {
-            Ok(selected) => selected,
-            Err(error) if is_impossible(&error) && self.has_started(client).await => {
-                // A resumed replay keeps its first range.
-                let options = self.options(None, None, context);
-                return Ok(client.replay(group, id, topic, options).await?);
-            }
-            Err(error) => return Err(error),
-        };
-        if from.named.is_empty() && to.named.is_empty() {
-            if let Err(deleted) = selected.check_start_retained() {
-                output::note(&format!("warning: {deleted}"));
-            }
-            let options = self.options(from.others, to.others, context);
-            return Ok(client.replay(group, id, topic, options).await?);
-        }
-        if self.since.is_some() || self.until.is_some() {
+        let has_named = !from.named.is_empty() || !to.named.is_empty();
+        if has_named && (self.since.is_some() || self.until.is_some()) {
             return Err(CliError::Usage(
                 "offsets for single partitions cannot be combined with --since or --until".into(),
             ));
         }
-        Ok(client.replay_offsets(group, id, topic, selected.ranges(), self.rate).await?)
+        if self.is_resumed(client, &selection.partitions).await? {
+            // The saved ranges apply. These offsets are only for partitions that were added since.
+            let end = to.others.map(|end| end.max(from.others.unwrap_or_default()));
+            let options = self.options(from.others, end, context);
+            return Ok(client.replay(group, id, topic, options).await?);
+        }
+        let selected = offsets::select(&client.admin(), topic, &selection).await?;
+        if has_named {
+            return Ok(client
+                .replay_offsets(group, id, topic, selected.ranges(), self.rate)
+                .await?);
+        }
+        if let Err(deleted) = selected.check_start_retained() {
+            output::note(&format!("warning: {deleted}"));
+        }
+        let options = self.options(from.others, to.others, context);
+        Ok(client.replay(group, id, topic, options).await?)
     }
 
-    async fn has_started(&self, client: &Client) -> bool {
-        let saved = client.groups().describe(&format!("{}.replay.{}", self.group, self.id)).await;
-        saved.is_ok_and(|it| it.partitions.iter().any(|it| it.committed.is_some()))
+    /// Whether an earlier run has saved ranges of the topic, including those of `partitions`.
+    async fn is_resumed(
+        &self,
+        client: &Client,
+        partitions: &[PartitionId],
+    ) -> Result<bool, CliError> {
+        let name = format!("{}.replay.{}", self.group, self.id);
+        let described = match client.groups().describe(&name).await {
+            Err(error) if error.code() == Some(ErrorCode::UnknownGroup) => return Ok(false),
+            described => described?,
+        };
+        let topic = client.admin().describe_topic(&self.topic).await?;
+        let mut saved = Vec::new();
+        for found in described.partitions {
+            if found.partition.topic_id == topic.id && found.committed.is_some() {
+                saved.push(found.partition.partition);
+            }
+        }
+        Ok(!saved.is_empty() && partitions.iter().all(|it| saved.contains(it)))
     }
 
     fn selection(&self) -> OffsetSelection {
@@ -128,15 +152,10 @@ impl ReplayArgs {
         ReplayOptions {
             from: place(from, self.since).unwrap_or(Start::First),
             to: place(to, self.until).unwrap_or(Start::Last(0)),
-            partitions: self.selection().selected_partitions(),
+            partitions: Some(self.selection().partitions).filter(|it| !it.is_empty()),
             records_per_second: self.rate,
         }
     }
-}
-
-/// Whether an error of `offsets::select` is about the range, and not about the cluster.
-const fn is_impossible(error: &CliError) -> bool {
-    matches!(error, CliError::Usage(_) | CliError::Client(ClientError::OffsetOutOfRange { .. }))
 }
 
 /// Prints records until the end or a signal. Records are printed one by one, because requesting the

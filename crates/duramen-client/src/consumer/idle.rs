@@ -13,7 +13,8 @@ use crate::{ClientError, Start, limits};
 impl Consumer {
     /// Whether the consumer has returned all records that its partitions have now. Ask this when
     /// [`next`](Self::next) has been waiting for a while, because it also waits during an outage.
-    /// After `false`, continue to read. Paused and failed partitions do not count.
+    /// After `false`, continue to read. A partition that has not reached its [`End`](crate::End) is
+    /// not idle. Paused and failed partitions do not count.
     ///
     /// # Errors
     /// [`ClientError::Timeout`] if a leader does not answer, or existing records do not arrive.
@@ -63,7 +64,9 @@ pub(crate) async fn are_read(
             }
         }
     }
-    Ok(true)
+    // An open transaction may hold back the rest of a range.
+    let awaits_end = slots.iter().any(|slot| slot.is_active() && slot.end().is_some());
+    Ok(!awaits_end)
 }
 
 /// Rewords the timeout of a call that only reads.

@@ -108,6 +108,7 @@ async fn copy_takes_offsets_for_each_partition_and_refuses_impossible_ones() {
     assert_eq!(error.code(), Some(ErrorCode::OffsetOutOfRange));
     let offsets = [range(0, 1, 3), range(2, 5, 99)];
     assert_eq!(client.copy_offsets("job", "t", "u", offsets).await.unwrap(), 3);
+    assert_eq!(client.copy_offsets("job", "t", "u", [range(1, 0, 6)]).await.unwrap(), 3);
     assert_eq!(copy(&fake).await.unwrap(), 3);
     assert_eq!([0, 1, 2].map(|partition| copied(&fake, partition).join(",")), ["1,2", "", "5"]);
 }

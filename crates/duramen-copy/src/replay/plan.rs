@@ -46,17 +46,16 @@ impl Plan {
             None => Start::First,
         };
         let admin = client.admin();
-        let wanted = selection.offsets();
-        let selected = offsets::select(&admin, &topic.name, &wanted).await?;
+        let selected = offsets::select(&admin, &topic.name, &selection.offsets()).await?;
         if since_ms.is_none() {
             selected.check_start_retained()?;
         }
-        let asked = selected.ranges().into_keys().map(|id| (id, start)).collect();
+        let selected = selected.ranges();
+        let asked = selected.keys().map(|id| (*id, start)).collect();
         let mut ranges = BTreeMap::new();
         for (id, found) in admin.list_offsets(&topic.name, &asked).await? {
-            let from = wanted.from.of(id).map(Offset::get);
-            let to = wanted.to.of(id).map(Offset::get);
-            ranges.insert(id.get(), range(from, to, found.offset, found.high_watermark));
+            let Some(selected) = selected.get(&id) else { continue };
+            ranges.insert(id.get(), range(selected, found.offset));
         }
         Ok(Self { ranges, since_ms, until_ms })
     }
@@ -75,39 +74,27 @@ impl Plan {
     }
 }
 
-/// Returns the part of the requested range that exists. `found` is the first offset that is stored
-/// and late enough.
-fn range(from: Option<u64>, to: Option<u64>, found: Offset, high_watermark: Offset) -> Range {
-    let high_watermark = high_watermark.get();
-    let end = to.unwrap_or(u64::MAX).min(high_watermark);
-    let start = from.unwrap_or(0).max(found.get());
-    let start = start.min(high_watermark);
-    Range { start, end: end.max(start), next: start }
+/// Returns the selected offsets from `found`, the first offset that is stored and late enough.
+fn range(selected: &std::ops::Range<Offset>, found: Offset) -> Range {
+    let start = selected.start.max(found).get();
+    Range { start, end: selected.end.get().max(start), next: start }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn bounds(from: Option<u64>, to: Option<u64>, found: u64) -> (u64, u64) {
-        let range = range(from, to, Offset::new(found), Offset::new(100));
+    fn bounds(from: u64, to: u64, found: u64) -> (u64, u64) {
+        let range = range(&(Offset::new(from)..Offset::new(to)), Offset::new(found));
         assert_eq!(range.next, range.start);
         (range.start, range.end)
     }
 
     #[test]
-    fn range_is_limited_to_existing_records() {
-        assert_eq!(bounds(None, None, 5), (5, 100));
-        assert_eq!(bounds(Some(10), Some(20), 5), (10, 20));
-        assert_eq!(bounds(Some(10), Some(200), 5), (10, 100));
-        assert_eq!(bounds(Some(200), None, 5), (100, 100), "empty");
-    }
-
-    #[test]
     fn time_and_offset_are_both_applied() {
-        assert_eq!(bounds(Some(10), None, 30), (30, 100));
-        assert_eq!(bounds(Some(50), None, 30), (50, 100));
-        assert_eq!(bounds(None, Some(20), 30), (30, 30), "empty");
+        assert_eq!(bounds(10, 100, 30), (30, 100));
+        assert_eq!(bounds(50, 100, 30), (50, 100));
+        assert_eq!(bounds(0, 20, 30), (30, 30), "empty");
     }
 
     #[test]
