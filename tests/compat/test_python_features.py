@@ -271,6 +271,20 @@ def test_replay_up_to_a_conflict_waits_for_an_open_transaction(cluster, client, 
     assert [[record.value for record in replay] for replay in [missed, rival]] == [[b"open", b"rival"], [b"rival"]]
 
 
+def test_replay_behind_an_open_transaction_is_not_idle(cluster, client, topic):
+    transaction = Producer({"bootstrap.servers": cluster.kafka, "transactional.id": topic})
+    transaction.init_transactions()
+    transaction.begin_transaction()
+    transaction.produce(topic, "open", partition=0)
+    transaction.flush()
+    with ThreadPoolExecutor() as pool, client.replay(topic, until={0: 6}) as replay:
+        reading = pool.submit(lambda: places(replay.records(timeout=0.1)))
+        with pytest.raises(TimeoutError):
+            reading.result(timeout=2)
+        transaction.commit_transaction()
+        assert reading.result() == [(0, offset) for offset in range(6)]
+
+
 def test_administration_of_queues_and_nodes(cluster, client, topic):
     admin = client.admin
     admin.create_queue(topic, topic, config={"start": "earliest"})
@@ -318,6 +332,21 @@ def test_security_and_the_variables_of_the_command(cluster, tmp_path):
         assert security.remove_acls([acl]) == [acl]
         security.delete_user("shop")
         assert [user.name for user in security.list_users()] == ["admin"]
+    finally:
+        secured.stop()
+
+
+def test_password_or_token_excludes_the_certificate_in_the_variables(monkeypatch):
+    secured = Cluster(1, "--secure")
+    try:
+        monkeypatch.setenv("DURAMEN_SERVERS", secured.grpc)
+        monkeypatch.setenv("DURAMEN_TLS_CA", secured.ready["ca"])
+        monkeypatch.setenv("DURAMEN_TLS_CERT", "missing.pem")
+        monkeypatch.setenv("DURAMEN_TLS_KEY", "missing.key")
+        key = duramen.connect(user="admin", password_file=secured.ready["password_file"]).security.create_key("admin")
+        assert duramen.connect(token=key.key).security.who_am_i() == "admin"
+        with pytest.raises(FileNotFoundError, match="missing.pem"):
+            duramen.connect()
     finally:
         secured.stop()
 

@@ -72,9 +72,16 @@ fn secret(options: &mut Options<'_>, name: &str) -> PyResult<Option<LoginSecret>
 }
 
 /// Ignores `DURAMEN_USER` without a password, so that anonymous programs keep working beside it.
+/// Likewise, a program that passes a password or a token gets no certificate from the variables.
 fn with_variables(given: LoginOptions) -> Result<LoginOptions, LoginError> {
     let user = given.user.clone();
+    let has_secret = given.password.is_some() || given.token.is_some();
+    let has_certificate = given.tls_cert.is_some() || given.tls_key.is_some();
     let mut login = given.or_variables(|name| std::env::var(name).ok())?;
+    if has_secret && !has_certificate {
+        login.tls_cert = None;
+        login.tls_key = None;
+    }
     if login.password.is_none() {
         login.user = user;
     }
