@@ -120,8 +120,9 @@ impl State {
         self.wake();
     }
 
-    /// Never waits, because a consumer whose runtime pauses would stop all others. Its fetch ends
-    /// instead, and starts again when it has read what it has.
+    /// Never waits, so that a fetch with a full queue does not stop the others. It ends instead, and
+    /// starts again when it has read what it has. All fetches stall if the runtime of the stream
+    /// itself pauses.
     fn deliver(&mut self, id: u64, response: Option<v1::FetchResponse>) {
         let Some(response) = response else {
             self.open.remove(&id);

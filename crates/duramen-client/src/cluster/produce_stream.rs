@@ -51,7 +51,8 @@ impl ProduceStream {
         let (requests, receiver) = mpsc::channel(limits::STREAM_QUEUE);
         let pending = Arc::new(Pending::default());
         let address = Arc::clone(node.address());
-        let reader = read(node, receiver, Arc::clone(&pending));
+        let failure = Failure::Lost(ClientError::Closed { what: "stream" });
+        let reader = Reader { pending: Arc::clone(&pending), failure }.run(node, receiver);
         let _reader = env.tasks.critical("client-produce-stream", reader);
         Self { address, requests, pending, _reader }
     }
@@ -146,28 +147,35 @@ fn answer(sender: oneshot::Sender<Answer>, result: Answer) {
     drop(sender.send(result));
 }
 
-/// Reads responses until the stream ends.
-async fn read(
-    node: Arc<Node>,
-    requests: mpsc::Receiver<v1::ProduceRequest>,
+/// Ends the stream when its task ends, even if its runtime has stopped.
+struct Reader {
     pending: Arc<Pending>,
-) {
-    let failure = match node.produce_stream(ReceiverStream::new(requests)).await {
-        Err(status) => node.failure(&status),
-        Ok(mut answers) => loop {
-            match answers.message().await {
-                Ok(Some(answer)) => pending.complete(answer),
-                Ok(None) => break Failure::Lost(node.stream_ended()),
-                Err(status) => {
+    /// The answer to the requests that are pending at the end.
+    failure: Failure,
+}
+
+impl Drop for Reader {
+    fn drop(&mut self) {
+        self.pending.end(&self.failure);
+    }
+}
+
+impl Reader {
+    /// Reads responses until the stream ends.
+    async fn run(mut self, node: Arc<Node>, requests: mpsc::Receiver<v1::ProduceRequest>) {
+        self.failure = match node.produce_stream(ReceiverStream::new(requests)).await {
+            Err(status) => node.failure(&status),
+            Ok(mut answers) => loop {
+                match answers.message().await {
+                    Ok(Some(answer)) => self.pending.complete(answer),
+                    Ok(None) => break Failure::Lost(node.stream_ended()),
                     // Requests may have been processed before the error, whatever its status is.
-                    let failure = node.failure(&status);
-                    break Failure::Lost(failure.into_error());
+                    Err(status) => break Failure::Lost(node.failure(&status).into_error()),
                 }
-            }
-        },
-    };
-    tracing::debug!(address = %node.address(), ?failure, "produce stream ended");
-    pending.end(&failure);
+            },
+        };
+        tracing::debug!(address = %node.address(), failure = ?self.failure, "produce stream ended");
+    }
 }
 
 #[cfg(test)]
