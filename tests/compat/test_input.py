@@ -151,6 +151,7 @@ GOODS = b"1001,Pen,19.99\n1002,Ink,5.00\n"
         ("csv", b"land,2019\nPeru,2\n", [{"land": "Peru", "2019": "2"}], "--columns"),
         ("csv", b"# exported 2026-03-04, shop\nid,v\n1,2\n", ONE_ROW, "skipped 1 line"),
         ("csv", b'# 5" disks\r\n# sold\r\n\r\nid;v\r\n1;2\r\n', ONE_ROW, "skipped 2 lines"),
+        ("csv", b"# name, city, note\nAda, Rome\nBob, Oslo\n", [{"Ada": "Bob", "Rome": "Oslo"}], 'the columns are "Ada, Rome"'),
         ("csv", b"# id,v\n1,2\n", [{"# id": "1", "v": "2"}], "--skip-lines"),
         ("csv", b"#,v\n1,2\n", [{"#": "1", "v": "2"}], ""),
         ("csv", b"Orders of March\nid|v\n1|2\n", ONE_ROW, '"Orders of March"'),

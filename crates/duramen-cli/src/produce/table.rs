@@ -148,9 +148,11 @@ fn open<'a>(
         && let length @ 1.. = preamble::length(&lines[first..], given.or(declared))
     {
         output::note(&format!(
-            "skipped {} above the header, starting with {}; --skip-lines sets another number",
+            "skipped {} above the header, starting with {}; the columns are {}; --skip-lines sets \
+             another number",
             count(length as u64, "line"),
             quoted(lines[first]),
+            quoted(lines.get(first + length).copied().unwrap_or_default()),
         ));
         first += length;
     }
