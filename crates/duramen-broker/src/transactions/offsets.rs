@@ -107,7 +107,10 @@ impl Transactions {
     ) -> Result<(), BrokerError> {
         let rival = shard.state().rival(advance, own).cloned();
         let Some(Transaction { id, number, .. }) = rival else { return Ok(()) };
-        shard.state().check_advance(advance).map_err(BrokerError::Group)?;
+        // The late duplicate of a commit must not abort the member's next transaction.
+        if !shard.state().check_advance(advance).map_err(BrokerError::Group)? {
+            return Ok(());
+        }
         // This fails if the rival has committed. Its offsets arrive soon then.
         if self.ask(local, &id, TransactionCall::Abort(id.clone(), number)).await.is_ok() {
             let group = advance.group.as_str();
