@@ -69,17 +69,22 @@ def test_swallowed_error_still_fails_the_block(client, name, topics):
     assert values(client, topics[1]) == []
 
 
-def test_send_that_is_cancelled_behind_another_fails_the_block(cluster, client, name, topics):
+@pytest.mark.parametrize("has_started", [True, False])
+def test_commit_never_lacks_a_cancelled_send(cluster, client, name, topics, has_started):
     async def transfer():
         async with duramen.aio.connect(cluster.grpc) as client, client.transactional_producer(name) as producer, producer.begin() as transaction:
             debit, credit = (asyncio.create_task(transaction.send(topic, "a")) for topic in topics)
-            await asyncio.sleep(0)
+            if has_started:
+                await asyncio.sleep(0)
             credit.cancel()
             await debit
 
-    with pytest.raises(duramen.RetryableError, match="cancelled"):
+    try:
         asyncio.run(transfer())
-    assert values(client, topics[0]) == []
+        expected = ["a"]
+    except duramen.RetryableError:
+        expected = []
+    assert [values(client, topic) for topic in topics] == [expected] * 2
 
 
 def test_records_are_not_committed_without_their_batch(client, name, topics):
@@ -95,7 +100,33 @@ def test_records_are_not_committed_without_their_batch(client, name, topics):
         for repeat in [transaction.commit, lambda: transaction.commit_with(pipeline, batch)]:
             with pytest.raises(duramen.RetryableError, match="aborted"):
                 repeat()
+        with pytest.raises(duramen.ClosedError):
+            transaction.commit_with(pipeline, list(batch))
     assert values(client, topics[1]) == []
+
+
+def test_rejected_argument_aborts_at_once(client, name, topics):
+    with client.transactional_producer(name) as producer:
+        transaction = producer.begin()
+        transfer(transaction, topics, "a")
+        with pytest.raises(TypeError):
+            transaction.send(topics[0], 5)
+        with producer.begin() as following:
+            transfer(following, topics, "b")
+    assert values(client, topics[0]) == ["b"]
+
+
+def test_signal_handler_can_abort_while_a_send_waits(client, name, topics, monkeypatch):
+    def handle_signal(_wakeups):
+        monkeypatch.undo()
+        outcomes.append(transaction.abort())
+
+    outcomes = []
+    with client.transactional_producer(name) as producer, producer.begin() as transaction:
+        monkeypatch.setattr(duramen._wait, "_sleep", handle_signal)
+        while not outcomes:
+            transaction.send(topics[0], bytes(600_000))
+    assert outcomes == ["aborted"]
 
 
 def test_forgotten_commit_fails_the_close_of_its_producer(client, name, topics):

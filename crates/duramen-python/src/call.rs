@@ -76,6 +76,17 @@ impl Call {
         Ok(Self::inline(async { task.finished().await.ok().flatten().ok_or(ABORTED)? }))
     }
 
+    /// Starts the work at once. If it has to wait, it continues in a task, so that it cannot hold a
+    /// lock while Python runs a signal handler.
+    pub(crate) fn eager<T: Value>(work: impl Work<T>) -> PyResult<Self> {
+        let _entered = process()?.runtime.enter();
+        let mut work = Box::pin(work);
+        match (&mut work).now_or_never() {
+            Some(result) => Ok(Self::inline(std::future::ready(result))),
+            None => Self::spawn(work),
+        }
+    }
+
     /// Runs work that has a time limit in a task that continues if the call is cancelled.
     pub(crate) fn shielded<T: Value>(work: impl Work<T>) -> PyResult<Self> {
         let (sender, result) = oneshot::channel();

@@ -20,14 +20,14 @@ use crate::outcome::Output;
 use crate::record::Record;
 use crate::runtime::Local;
 use crate::time_headers::TimeHeaderCheck;
-use crate::transaction::Begun;
+use crate::transaction::Addition;
 
 const CLOSED: ClientError = ClientError::Closed { what: "pipeline" };
 
 /// What is committed together with a batch.
 pub(crate) enum Ending {
     Outputs(Vec<Output>),
-    Transaction(Arc<Begun>),
+    Transaction(Addition),
 }
 
 /// Takes the ending of a batch, and the receiver of the commit's result.
@@ -140,7 +140,7 @@ impl Server {
     ) -> Result<BatchOutcome, ClientError> {
         let outputs = match ending {
             Ending::Outputs(outputs) => outputs,
-            Ending::Transaction(begun) => return Box::pin(begun.commit_with(batch)).await,
+            Ending::Transaction(addition) => return Box::pin(addition.commit_with(batch)).await,
         };
         let mut checked = Vec::with_capacity(outputs.len());
         for Output { topic, record } in outputs {

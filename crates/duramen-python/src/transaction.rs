@@ -1,7 +1,7 @@
 //! Transactions and their producer.
 //!
 //! A call can fail or be cancelled before it reaches the Rust transaction. It then stays counted as
-//! missing, and the transaction cannot commit.
+//! missing, so that no commit can overtake the abort which it starts.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
@@ -10,8 +10,10 @@ use duramen_client::{
     self as sdk, BatchOutcome, ClientError, GroupOffset, NamedPartition, Offset, PartitionId,
     TransactionOptions, TransactionOutcome,
 };
+use duramen_env::Tasks;
 use duramen_env::panics::lock;
 use pyo3::prelude::*;
+use tokio::runtime::Handle;
 use tokio::sync::MutexGuard;
 
 use crate::arguments::{Any, Keywords, Options, read};
@@ -19,9 +21,10 @@ use crate::call::{Call, Effect, NONE, within};
 use crate::error::convert;
 use crate::pipeline::{Ending, Pipeline};
 use crate::record::outgoing;
-use crate::runtime::{Local, spawn};
+use crate::runtime::Local;
 use crate::time_headers::TimeHeaderCheck;
 
+const CLOSED: ClientError = ClientError::Closed { what: "producer" };
 const INCOMPLETE: ClientError = ClientError::TransactionAborted {
     reason: "because a call has failed or was cancelled",
     source: None,
@@ -58,10 +61,15 @@ impl TransactionalProducer {
     fn begin(&self) -> PyResult<Call> {
         let opened = Arc::clone(self.0.get()?);
         let producer = lock(&opened.producer).clone();
-        let producer = producer.ok_or_else(|| convert(ClientError::Closed { what: "producer" }))?;
+        let producer = producer.ok_or_else(|| convert(CLOSED))?;
         Call::spawn(async move {
+            let transaction = producer.begin().await?;
+            if lock(&opened.producer).is_none() {
+                return Err(CLOSED);
+            }
             let begun = Arc::new(Begun {
-                transaction: producer.begin().await?.into(),
+                transaction: transaction.into(),
+                runtime: Handle::current(),
                 time_headers: Arc::clone(&opened.time_headers),
                 calls: Mutex::default(),
             });
@@ -79,7 +87,9 @@ impl TransactionalProducer {
         let closing = async move {
             let Some(producer) = producer else { return Ok(NONE) };
             let Some(begun) = forgotten else { return producer.close().await.map(|()| NONE) };
-            begun.transaction.lock().await.abort().await?;
+            if begun.abort().await? == TransactionOutcome::Committed {
+                return Ok(NONE);
+            }
             let reason = "because its producer was closed before a commit";
             Err(ClientError::TransactionAborted { reason, source: None })
         };
@@ -91,10 +101,11 @@ impl TransactionalProducer {
 pub(crate) struct Transaction(Local<Arc<Begun>>);
 
 /// What the calls of a transaction share.
-pub(crate) struct Begun {
+struct Begun {
     transaction: tokio::sync::Mutex<sdk::Transaction>,
     time_headers: Arc<TimeHeaderCheck>,
     calls: Mutex<Calls>,
+    runtime: Handle,
 }
 
 #[derive(Default)]
@@ -103,18 +114,11 @@ struct Calls {
     missing: usize,
     /// Whether the program has asked for a commit or an abort.
     is_ending: bool,
-    /// Whether it has called `commit_with`.
-    has_batch: bool,
+    /// The batch of `commit_with`.
+    batch: Option<Py<PyAny>>,
 }
 
 impl Begun {
-    /// Returns the transaction for a call that was counted. That call must follow at once.
-    async fn arrive(&self) -> MutexGuard<'_, sdk::Transaction> {
-        let transaction = self.transaction.lock().await;
-        lock(&self.calls).missing -= 1;
-        transaction
-    }
-
     fn is_complete(&self) -> bool {
         lock(&self.calls).missing == 0
     }
@@ -130,12 +134,44 @@ impl Begun {
         }
     }
 
+    async fn abort(&self) -> Result<TransactionOutcome, ClientError> {
+        self.transaction.lock().await.abort().await
+    }
+
+    fn abort_soon(self: Arc<Self>) {
+        let runtime = self.runtime.clone();
+        let _entered = runtime.enter();
+        Tasks::real().request("python-abort", async move { drop(self.abort().await) }).detach();
+    }
+}
+
+/// A call that adds something. Dropping it before it has arrived aborts the transaction.
+pub(crate) struct Addition {
+    begun: Arc<Begun>,
+    has_arrived: bool,
+}
+
+impl Addition {
+    fn new(begun: &Arc<Begun>) -> Self {
+        lock(&begun.calls).missing += 1;
+        Self { begun: Arc::clone(begun), has_arrived: false }
+    }
+
+    /// Returns the transaction. The call must follow at once.
+    async fn arrive(&mut self) -> MutexGuard<'_, sdk::Transaction> {
+        let transaction = self.begun.transaction.lock().await;
+        lock(&self.begun.calls).missing -= 1;
+        self.has_arrived = true;
+        transaction
+    }
+
     pub(crate) async fn commit_with(
-        &self,
+        mut self,
         batch: sdk::PipelineBatch<'_>,
     ) -> Result<BatchOutcome, ClientError> {
+        let begun = Arc::clone(&self.begun);
         let mut transaction = self.arrive().await;
-        if self.is_complete() {
+        if begun.is_complete() {
             return transaction.commit_with(batch).await;
         }
         transaction.abort().await?;
@@ -143,13 +179,15 @@ impl Begun {
     }
 }
 
-impl Transaction {
-    fn for_adding(&self) -> PyResult<Arc<Begun>> {
-        let begun = Arc::clone(self.0.get()?);
-        lock(&begun.calls).missing += 1;
-        Ok(begun)
+impl Drop for Addition {
+    fn drop(&mut self) {
+        if !self.has_arrived {
+            Arc::clone(&self.begun).abort_soon();
+        }
     }
+}
 
+impl Transaction {
     fn for_ending(&self) -> PyResult<Arc<Begun>> {
         let begun = Arc::clone(self.0.get()?);
         lock(&begun.calls).is_ending = true;
@@ -167,18 +205,18 @@ impl Transaction {
         value: &Any<'_>,
         options: Option<&Keywords<'_>>,
     ) -> PyResult<Call> {
-        let begun = self.for_adding()?;
+        let mut addition = Addition::new(self.0.get()?);
         let topic: String = read("topic", topic)?;
         let record = Options::parse(options, |options| outgoing(value, options))?;
-        Ok(Call::inline(async move {
-            begun.time_headers.check(&topic, &record).await?;
-            begun.arrive().await.send(&topic, &record).await.map(|()| NONE)
-        }))
+        Call::eager(async move {
+            addition.begun.time_headers.check(&topic, &record).await?;
+            addition.arrive().await.send(&topic, &record).await.map(|()| NONE)
+        })
     }
 
     /// Adds the next offset of each partition for a group without members.
     fn add_offsets(&self, group: &Any<'_>, topic: &Any<'_>, offsets: &Any<'_>) -> PyResult<Call> {
-        let begun = self.for_adding()?;
+        let mut addition = Addition::new(self.0.get()?);
         let group: String = read("group", group)?;
         let topic: String = read("topic", topic)?;
         let given: BTreeMap<PartitionId, Offset> = read("offsets", offsets)?;
@@ -186,9 +224,9 @@ impl Transaction {
         for (partition, offset) in given {
             offsets.push(GroupOffset::new(NamedPartition::new(topic.as_str(), partition), offset));
         }
-        Ok(Call::inline(async move {
-            begun.arrive().await.add_offsets(&group, &offsets).await.map(|()| NONE)
-        }))
+        Call::eager(async move {
+            addition.arrive().await.add_offsets(&group, &offsets).await.map(|()| NONE)
+        })
     }
 
     /// Commits the transaction. After `UnknownOutcomeError`, call it again to learn the outcome,
@@ -200,10 +238,14 @@ impl Transaction {
 
     fn commit_with(&self, pipeline: &Any<'_>, batch: &Any<'_>) -> PyResult<Call> {
         let begun = self.for_ending()?;
-        if std::mem::replace(&mut lock(&begun.calls).has_batch, true) {
+        if lock(&begun.calls).batch.as_ref().is_some_and(|first| batch.is(first)) {
             return Call::spawn(async move { begun.commit().await.map(|()| true) });
         }
-        let ending = Ending::Transaction(self.for_adding()?);
+        if lock(&begun.calls).batch.is_some() {
+            return Err(convert(ClientError::Closed { what: "transaction" }));
+        }
+        lock(&begun.calls).batch = Some(batch.clone().unbind());
+        let ending = Ending::Transaction(Addition::new(&begun));
         let pipeline = pipeline.cast::<Pipeline>()?;
         pipeline.get().end_batch(batch, ending)
     }
@@ -212,7 +254,7 @@ impl Transaction {
     fn abort(&self) -> PyResult<Call> {
         let begun = self.for_ending()?;
         Call::spawn(async move {
-            match begun.transaction.lock().await.abort().await? {
+            match begun.abort().await? {
                 TransactionOutcome::Committed => Ok("committed"),
                 TransactionOutcome::Aborted => Ok("aborted"),
             }
@@ -224,8 +266,7 @@ impl Transaction {
     }
 
     fn close(&self) -> PyResult<Call> {
-        let begun = self.for_ending()?;
-        spawn(async move { drop(begun.transaction.lock().await.abort().await) })?.detach();
+        self.for_ending()?.abort_soon();
         Ok(Call::inline(async { Ok(NONE) }))
     }
 }

@@ -4,7 +4,7 @@ import asyncio
 import inspect
 from collections.abc import Awaitable, Callable
 
-from ._attempt import fail_if_caused_by_message, check_hanging, describe, fail, finish
+from ._attempt import check_hanging, describe, fail, fail_if_caused_by_message, finish
 from ._common import log
 from ._native import Attempt, Message, Outcome, Worker
 from ._wait_async import wait

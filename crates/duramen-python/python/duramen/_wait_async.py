@@ -95,6 +95,11 @@ def method(start: Callable[Concatenate[N, P], Call[T]]) -> Callable[Concatenate[
     return update_wrapper(call, start)
 
 
+def eager_method(start: Callable[Concatenate[N, P], Call[T]]) -> Callable[Concatenate[Handle[N], P], Coroutine[Any, Any, T]]:
+    """Like `method`, but the call begins before it is awaited. So it cannot vanish with a task that is cancelled before its first step."""
+    return update_wrapper(lambda self, /, *args, **options: wait(start(self._native, *args, **options)), start)
+
+
 def opener(start: Callable[Concatenate[N, P], Call[C]], wrap: Callable[[C], R]) -> Callable[Concatenate[Handle[N], P], Opening[R]]:
     return update_wrapper(lambda self, /, *args, **options: Opening(lambda: start(self._native, *args, **options), wrap), start)
 

@@ -2,10 +2,10 @@
 
 import asyncio
 import inspect
-from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import suppress
 from datetime import datetime
-from typing import Unpack
+from typing import Any, Unpack
 
 from . import _native
 from ._common import AsyncLoops, ClientBase, Data, GroupConsumerBase, Handle, Headers, Seconds, SendOptions, SessionBase, T, WorkerBase
@@ -13,7 +13,7 @@ from ._handlers_async import HandlerTasks
 from ._native import Delivery, Message, Outcome, Record
 from ._unflushed import ProducerBase
 from ._values import GroupEvent, WorkCounts
-from ._wait_async import Resource, constructor, method, opener, wait
+from ._wait_async import Resource, constructor, eager_method, method, opener, wait
 from .errors import DuramenError
 
 __all__ = [
@@ -186,14 +186,14 @@ class Pipeline(Resource[_native.Pipeline]):
 class Transaction(Resource[_native.Transaction]):
     """Records and offsets that take effect together. An `async with` block commits at its end, and aborts after an exception."""
 
-    send = method(_native.Transaction.send)
-    add_offsets = method(_native.Transaction.add_offsets)
+    send = eager_method(_native.Transaction.send)
+    add_offsets = eager_method(_native.Transaction.add_offsets)
     commit = method(_native.Transaction.commit)
     abort = method(_native.Transaction.abort)
 
-    async def commit_with(self, pipeline: Pipeline, batch: list[Record]) -> bool:
+    def commit_with(self, pipeline: Pipeline, batch: list[Record]) -> Coroutine[Any, Any, bool]:
         """Like `commit`, together with a pipeline's batch. Returns `False` if the member has lost a partition; the batch is then read again."""
-        return await wait(self._native.commit_with(getattr(pipeline, "_native", pipeline), batch))
+        return wait(self._native.commit_with(getattr(pipeline, "_native", pipeline), batch))
 
     async def close(self) -> None:
         """Aborts the transaction in the background, unless it has committed."""
