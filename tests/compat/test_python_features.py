@@ -201,7 +201,7 @@ def test_request_fails_at_once_if_no_reply_can_come(client, name):
 
         assert ask(reject, answer).result() == b"pong"
         assert str(ask(fail, reject).exception()).endswith("a worker has rejected the request: no such product")
-        assert str(ask(reject, fail).exception()).endswith("all attempts to process the request have failed")
+        assert str(ask(reject, fail).exception()).endswith("all attempts at the request have failed")
 
 
 def test_session_keeps_its_order_and_its_state(client, name):

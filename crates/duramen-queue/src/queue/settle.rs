@@ -121,11 +121,7 @@ impl Messages {
             }
             (Outcome::Retry { delay, error }, State::Leased { .. }) => {
                 if self.is_last_attempt(&message) {
-                    self.fail_request(
-                        round,
-                        offset,
-                        "all attempts to process the request have failed",
-                    );
+                    self.fail_request(round, offset, "all attempts at the request have failed");
                 }
                 self.fail(round, offset, answered, delay);
                 self.note_error(round, offset, error);
