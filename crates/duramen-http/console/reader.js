@@ -103,7 +103,8 @@ export class Reader {
           skipped: before.skipped + skipped,
         };
         [this.remaining, this.heldBack, this.#position] = [remaining, held_back, position];
-        this.unavailable = progress.unavailable;
+        // During an upgrade, a proxy may pass the request to a node without this field.
+        this.unavailable = progress.unavailable ?? [];
         if ("end" in line) return this.#enter(line.end.reason, line.end.error && new ApiError(line.end.error));
         this.changed();
       }
