@@ -81,6 +81,7 @@ impl Detector {
             Planted::StageWithoutCheck | Planted::RollbackHidesCommit => {
                 Self::Simulation(Some(Load::NativeTransactions))
             }
+            Planted::StateWithoutLease => Self::Simulation(Some(Load::Steps)),
             Planted::KeepLedgerEntries
             | Planted::TrustStaleMetadata
             | Planted::TrimBeforeUpload

@@ -131,6 +131,15 @@ fn native_transactions_are_atomic_and_copy_exactly_once_under_faults() {
 
 #[test]
 #[ignore = "long"]
+fn each_step_of_a_session_takes_effect_once_under_faults() {
+    let events = reach(1, &["--steps"], &[]);
+    for event in ["with_leases", "with_locks", "refused"] {
+        assert!(events[format!("steps_{event}")].as_u64() > Some(0), "{event}: {events}");
+    }
+}
+
+#[test]
+#[ignore = "long"]
 fn features_meet_without_a_loss_while_settings_change() {
     for seed in [2, 3] {
         let outcome: serde_json::Value = simulate(seed, &["--mixed", "--json"]).parse().unwrap();

@@ -38,6 +38,7 @@ mod retired;
 mod route_changes;
 mod routes;
 mod rule_settings;
+mod search;
 mod sessions;
 pub(crate) mod settle;
 pub(crate) mod shared;

@@ -14,7 +14,6 @@ use duramen_metadata::{
     plan_create_topic, plan_delete_topic,
 };
 use duramen_node::{catch_up, is_caught_up, try_catch_up, wait_formed};
-use duramen_queue::keys::SESSIONS;
 use duramen_types::{
     FeatureLevel, MetadataIndex, NodeId, Offset, PartitionId, Term, TopicId, TopicPartition,
 };
@@ -255,14 +254,10 @@ impl Topics {
         let mut command = {
             let state = local.metadata().state();
             request.avoid = local.nodes_to_avoid(&state);
-            let mut readers = state
-                .topic(&request.name)
-                .into_iter()
-                .flat_map(|it| state.queues().of_topic(it.id));
-            if readers.any(|(_, queue)| SESSIONS.is(&queue.settings, &"on")) {
+            if state.topic(&request.name).is_some_and(|it| state.has_sessions(it.id)) {
                 return Err(BrokerError::invalid(
                     "topic",
-                    "has a queue with sessions, which needs one partition",
+                    "has a queue with sessions, whose keys must stay in their partitions",
                 ));
             }
             plan_add_partitions(&state, &request, &mut || local.env.random.next_u64())?

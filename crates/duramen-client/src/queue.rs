@@ -55,6 +55,7 @@ pub struct Queue {
     worker: Arc<str>,
     worker_priority: i32,
     key_series: bool,
+    with_state: bool,
     routes: Arc<Mutex<call::Routes>>,
 }
 
@@ -67,6 +68,7 @@ impl Queue {
             worker,
             worker_priority: 0,
             key_series: false,
+            with_state: false,
             routes: Arc::default(),
         }
     }
@@ -84,6 +86,15 @@ impl Queue {
     #[must_use]
     pub fn with_key_series(self) -> Self {
         Self { key_series: true, ..self }
+    }
+
+    /// Lets [`receive`](Self::receive) and [`work`](Self::work) use a queue with `sessions=on` without
+    /// locks. Each message is the first of its session, and has that session's [state](Message::state).
+    /// Nobody else gets the session until the message's lease ends. Store a new state with
+    /// [`Settled::step`]. Needs feature level 14.
+    #[must_use]
+    pub fn with_state(self) -> Self {
+        Self { with_state: true, ..self }
     }
 
     /// The queue's name.

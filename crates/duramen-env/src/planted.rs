@@ -63,6 +63,8 @@ pub enum Planted {
     StageWithoutCheck,
     /// A rollback reports an abort although the transaction has committed.
     RollbackHidesCommit,
+    /// A step stores its state although its lease is lost.
+    StateWithoutLease,
     /// Compaction does not stop at open transactions.
     CompactOpenTransactions,
     /// Aborted records supersede earlier records of their keys.
@@ -131,7 +133,7 @@ pub enum Planted {
 
 impl Planted {
     /// All bugs.
-    pub const ALL: [Self; 60] = [
+    pub const ALL: [Self; 61] = [
         Self::SkipFsync,
         Self::RetryFailedSync,
         Self::TruncateOnBadChecksum,
@@ -160,6 +162,7 @@ impl Planted {
         Self::FinishWithoutMarkers,
         Self::StageWithoutCheck,
         Self::RollbackHidesCommit,
+        Self::StateWithoutLease,
         Self::CompactOpenTransactions,
         Self::CompactByAbortedRecords,
         Self::RemoveTombstonesEarly,
@@ -226,6 +229,7 @@ impl Planted {
             Self::FinishWithoutMarkers => "finish-without-markers",
             Self::StageWithoutCheck => "stage-without-check",
             Self::RollbackHidesCommit => "rollback-hides-commit",
+            Self::StateWithoutLease => "state-without-lease",
             Self::CompactOpenTransactions => "compact-open-transactions",
             Self::CompactByAbortedRecords => "compact-by-aborted-records",
             Self::RemoveTombstonesEarly => "remove-tombstones-early",

@@ -199,7 +199,7 @@ impl Client {
     #[pyo3(signature = (queue, **options))]
     fn worker(&self, queue: String, options: Option<&Keywords<'_>>) -> PyResult<Call> {
         let base = WorkOptions::default();
-        let (options, stopping) = Options::parse(options, |options| {
+        let (options, stopping, with_state) = Options::parse(options, |options| {
             let work = WorkOptions {
                 concurrency: options.or("concurrency", base.concurrency)?,
                 handler_timeout: options.or("handler_timeout", base.handler_timeout)?,
@@ -210,9 +210,16 @@ impl Client {
                 ..base
             };
             let grace = options.or("grace", Duration::from_secs(30))?;
-            Ok((work, Stopping { after: options.get("max_time")?, grace }))
+            let stopping = Stopping { after: options.get("max_time")?, grace };
+            Ok((work, stopping, options.or("with_state", false)?))
         })?;
-        self.call(|client| async move { Worker::open(&client, &queue, options, stopping) })
+        self.call(|client| async move {
+            let mut queue = client.queue(&queue);
+            if with_state {
+                queue = queue.with_state();
+            }
+            Worker::open(&client, &queue, options, stopping)
+        })
     }
 
     /// Locks the session of a key, or else waits for `timeout` for a free session with messages.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use duramen_client::{ClientError, ProducerRecord, Settled};
+use duramen_client::{Bytes, ClientError, ProducerRecord, Settled};
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyString, PyTuple};
 
@@ -86,6 +86,7 @@ pub(crate) struct Outcome(Kind);
 #[derive(Clone, PartialEq)]
 enum Kind {
     Done { outputs: Vec<Output>, reply: Option<ProducerRecord> },
+    Step { state: Option<Bytes>, outputs: Vec<Output>, reply: Option<ProducerRecord> },
     Retry { error: String, delay: Option<Duration> },
     Reject { error: String },
     Release,
@@ -97,23 +98,24 @@ impl Outcome {
         self,
         time_headers: &TimeHeaderCheck,
     ) -> Result<Settled, ClientError> {
-        match self.0 {
-            Kind::Done { outputs, reply } => {
-                let mut done = Settled::done();
-                for Output { topic, record } in outputs {
-                    time_headers.check(&topic, &record).await?;
-                    done = done.send(topic, record);
-                }
-                if let Some(reply) = reply {
-                    done = done.reply(reply);
-                }
-                Ok(done)
+        let (mut settled, outputs, reply) = match self.0 {
+            Kind::Done { outputs, reply } => (Settled::done(), outputs, reply),
+            Kind::Step { state, outputs, reply } => (Settled::step(state), outputs, reply),
+            Kind::Retry { error, delay: Some(delay) } => {
+                return Ok(Settled::retry_in(delay, error));
             }
-            Kind::Retry { error, delay: Some(delay) } => Ok(Settled::retry_in(delay, error)),
-            Kind::Retry { error, delay: None } => Ok(Settled::retry(error)),
-            Kind::Reject { error } => Ok(Settled::reject(error)),
-            Kind::Release => Ok(Settled::release()),
+            Kind::Retry { error, delay: None } => return Ok(Settled::retry(error)),
+            Kind::Reject { error } => return Ok(Settled::reject(error)),
+            Kind::Release => return Ok(Settled::release()),
+        };
+        for Output { topic, record } in outputs {
+            time_headers.check(&topic, &record).await?;
+            settled = settled.send(topic, record);
         }
+        if let Some(reply) = reply {
+            settled = settled.reply(reply);
+        }
+        Ok(settled)
     }
 }
 
@@ -138,6 +140,15 @@ impl Outcome {
         Ok(Self(Kind::Done { outputs, reply: reply.map(reply_record).transpose()? }))
     }
 
+    /// Like `done`, and replaces the state of the message's session in the same write. `None` deletes it.
+    #[staticmethod]
+    #[pyo3(signature = (state, outputs = None, *, reply = None))]
+    fn step(state: &Any<'_>, outputs: Option<&Any<'_>>, reply: Option<&Any<'_>>) -> PyResult<Self> {
+        let state = read("state", state)?;
+        let outputs = outputs.map_or(Ok(Vec::new()), |it| read("outputs", it))?;
+        Ok(Self(Kind::Step { state, outputs, reply: reply.map(reply_record).transpose()? }))
+    }
+
     /// Counts a failure. The message returns after `delay`, or else after the queue's delay.
     #[staticmethod]
     #[pyo3(signature = (error, *, delay = None))]
@@ -158,11 +169,12 @@ impl Outcome {
         Self(Kind::Release)
     }
 
-    /// "done", "retry", "reject" or "release".
+    /// "done", "step", "retry", "reject" or "release".
     #[getter]
     const fn kind(&self) -> &'static str {
         match self.0 {
             Kind::Done { .. } => "done",
+            Kind::Step { .. } => "step",
             Kind::Retry { .. } => "retry",
             Kind::Reject { .. } => "reject",
             Kind::Release => "release",
@@ -171,15 +183,23 @@ impl Outcome {
 
     #[getter]
     fn outputs(&self) -> Vec<Output> {
-        let Kind::Done { outputs, .. } = &self.0 else { return Vec::new() };
+        let (Kind::Done { outputs, .. } | Kind::Step { outputs, .. }) = &self.0 else {
+            return Vec::new();
+        };
         outputs.clone()
     }
 
     #[getter]
     fn reply(&self) -> Option<Reply> {
-        let Kind::Done { reply, .. } = &self.0 else { return None };
+        let (Kind::Done { reply, .. } | Kind::Step { reply, .. }) = &self.0 else { return None };
         let ProducerRecord { key, value, headers, .. } = reply.clone()?;
         Some(duramen_client::Reply { key, value, headers }.into())
+    }
+
+    #[getter]
+    fn state(&self) -> Option<&[u8]> {
+        let Kind::Step { state, .. } = &self.0 else { return None };
+        state.as_deref()
     }
 
     #[getter]
@@ -218,6 +238,7 @@ impl Kind {
     const fn fields(&self) -> &'static [&'static str] {
         match self {
             Self::Done { .. } => &["outputs", "reply"],
+            Self::Step { .. } => &["state", "outputs", "reply"],
             Self::Retry { .. } => &["error", "delay"],
             Self::Reject { .. } => &["error"],
             Self::Release => &[],

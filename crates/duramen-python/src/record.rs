@@ -41,10 +41,10 @@ impl Record {
     }
 }
 
-/// Returns the attempt and the deliveries of a message.
-fn counts(record: &Bound<'_, Record>) -> Option<(u32, u32)> {
+/// Returns the attempt, the deliveries and the state of a message.
+fn delivery_of(record: &Bound<'_, Record>) -> Option<(u32, u32, Option<Bytes>)> {
     let message = record.cast::<Message>().ok()?.get();
-    Some((message.attempt, message.deliveries))
+    Some((message.attempt, message.deliveries, message.state.clone()))
 }
 
 #[pymethods]
@@ -102,7 +102,7 @@ impl Record {
     }
 
     fn __eq__(this: &Bound<'_, Self>, other: &Bound<'_, Self>) -> bool {
-        this.get().0 == other.get().0 && counts(this) == counts(other)
+        this.get().0 == other.get().0 && delivery_of(this) == delivery_of(other)
     }
 
     fn __hash__(&self, py: Python<'_>) -> PyResult<isize> {
@@ -111,9 +111,10 @@ impl Record {
 
     fn __getnewargs_ex__<'py>(this: &Bound<'py, Self>) -> PyResult<(Any<'py>, Keywords<'py>)> {
         let fields = keywords(this, &FIELDS)?;
-        if let Some((attempt, deliveries)) = counts(this) {
+        if let Some((attempt, deliveries, state)) = delivery_of(this) {
             fields.set_item("attempt", attempt)?;
             fields.set_item("deliveries", deliveries)?;
+            fields.set_item("state", state.as_deref())?;
         }
         Ok((PyTuple::empty(this.py()).into_any(), fields))
     }
@@ -152,6 +153,7 @@ pub(crate) struct Message {
     /// How often the message was leased, including released deliveries.
     #[pyo3(get)]
     deliveries: u32,
+    state: Option<Bytes>,
     /// `None` unless a queue has delivered this very object.
     pub(crate) receipt: Option<Receipt>,
 }
@@ -168,9 +170,16 @@ impl Message {
         Options::parse(options, |options| {
             let attempt = options.or("attempt", 1)?;
             let deliveries = options.or("deliveries", attempt)?;
+            let state = options.get("state")?;
             let record = PyClassInitializer::from(Record::parse(topic, value, options)?);
-            Ok(record.add_subclass(Self { attempt, deliveries, receipt: None }))
+            Ok(record.add_subclass(Self { attempt, deliveries, state, receipt: None }))
         })
+    }
+
+    /// The state of the message's session, for a worker `with_state`.
+    #[getter]
+    fn state(&self) -> Option<&[u8]> {
+        self.state.as_deref()
     }
 }
 
@@ -183,8 +192,9 @@ impl<'py> IntoPyObject<'py> for Leased {
     type Error = PyErr;
 
     fn into_pyobject(self, py: Python<'py>) -> PyResult<Self::Output> {
+        let state = self.0.state().cloned();
         let duramen_client::Message { record, attempt, deliveries, receipt, .. } = self.0;
-        let message = Message { attempt, deliveries, receipt: Some(receipt) };
+        let message = Message { attempt, deliveries, state, receipt: Some(receipt) };
         Bound::new(py, PyClassInitializer::from(Record(record)).add_subclass(message))
     }
 }

@@ -98,7 +98,7 @@ impl Relay {
 impl Worker {
     pub(crate) fn open(
         client: &sdk::Client,
-        queue: &str,
+        queue: &sdk::Queue,
         options: WorkOptions,
         stopping: Stopping,
     ) -> Result<Self, ClientError> {
@@ -112,7 +112,7 @@ impl Worker {
         let numbers = AtomicU64::new(0);
         let relay = Arc::new(Relay { offers, overdue: report, numbers, limit, time_headers });
         let handler = move |message| Arc::clone(&relay).offer(message);
-        let worker = client.queue(queue).work(options, handler)?;
+        let worker = queue.work(options, handler)?;
         let (stopped, mut asked) = watch::channel(false);
         let task = Tasks::real().request("python-worker", async move {
             tokio::select! {

@@ -1,9 +1,10 @@
 //! The calls that a dispatcher answers. Nodes forward them to each other in the format of
 //! `postcard`, so a later version may only append variants.
 
+mod outcome;
+
 use std::time::Duration;
 
-use bytes::Bytes;
 use duramen_record::PlainRecord;
 use duramen_types::{LedgerEntry, NodeId, Offset, Timestamp, TopicPartition};
 use serde::{Deserialize, Serialize};
@@ -13,7 +14,9 @@ use crate::format::{Job, JobAction, Resend, Selection};
 use crate::limits;
 use crate::policy::{LEASES, Start};
 use crate::report::{Counted, Explanation, Length, Page, Status, Summary};
-use crate::session_call::{SessionCall, SessionLock, SessionReply};
+use crate::session_call::{SessionCall, SessionLock, SessionReply, check_state};
+
+pub use outcome::{Fate, Outcome, Output, Settled, Settlement};
 
 /// Connects a reply with its call. The caller of the dispatcher chooses it.
 pub type Ticket = u64;
@@ -238,73 +241,6 @@ pub struct DeliveryId {
     pub number: u32,
 }
 
-/// A worker's answer to a delivery.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Settlement {
-    /// The delivery.
-    pub id: DeliveryId,
-    /// What became of it.
-    pub outcome: Outcome<TopicPartition>,
-}
-
-/// What became of a delivery. `D` identifies the destination of an output.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Outcome<D> {
-    /// The message is finished. The outputs and the reply are sent only if this is accepted.
-    Done {
-        /// Records for other topics.
-        outputs: Vec<Output<D>>,
-        /// The record for the address in the message's `reply-to`.
-        reply: Option<Box<PlainRecord>>,
-    },
-    /// The attempt failed.
-    Retry {
-        /// A delay instead of the queue's.
-        delay: Option<Duration>,
-        /// The reason; may be empty.
-        error: String,
-    },
-    /// The message can never succeed and becomes a dead letter.
-    Reject {
-        /// The reason; may be empty.
-        error: String,
-    },
-    /// The worker did not start on the message. This does not count as a failure.
-    Release,
-    /// Restarts the lease, with a new length or the previous one. With zero, the lease expires at
-    /// once; unlike after a retry, the worker can then still finish the message.
-    Extend(Option<Duration>),
-    /// Like [`Self::Extend`], but also after the lease has expired, unless another worker has the
-    /// message or its key, or the queue has a `worker.timeout`. This and all later outcomes need
-    /// feature level 10.
-    Resume(Duration),
-    /// Like [`Self::DONE`], but counts only after the earlier messages of its series have ended.
-    DoneInTurn,
-    /// Sets headers of the message in this queue, or removes those without a value, and returns it.
-    /// Needs feature level 12.
-    Return(Vec<(String, Option<Bytes>)>, Fate),
-}
-
-/// What becomes of a returned message.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Fate {
-    /// See [`Outcome::Retry`].
-    Retry,
-    /// See [`Outcome::Reject`].
-    Reject(String),
-    /// It stays in the queue, but only [`Call::Recall`] delivers it. This is no failure.
-    Defer,
-}
-
-/// A record that is sent if its message is settled.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Output<D> {
-    /// Where to store the record.
-    pub destination: D,
-    /// The record.
-    pub record: PlainRecord,
-}
-
 /// A dead letter that has been routed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Passed {
@@ -322,23 +258,6 @@ impl Passed {
     pub fn bytes(&self) -> usize {
         self.outputs.iter().map(|it| it.record.memory_bytes()).sum()
     }
-}
-
-/// The result of a settlement.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Settled {
-    /// The outcome is recorded.
-    Accepted,
-    /// The message had ended before, perhaps by an earlier attempt of this call. Nothing changed.
-    AlreadyEnded,
-    /// The message was returned, leased again or reset in the meantime. Nothing changed.
-    LeaseLost,
-    /// The partition has too many unsent outputs, or they must wait for an earlier message of the series.
-    /// Nothing changed; the worker should try again.
-    OutboxFull,
-    /// An earlier message of the series is still open. Until it ends, the leader keeps
-    /// [`Outcome::DoneInTurn`] in its memory.
-    Early,
 }
 
 /// Selects messages to show.
@@ -376,30 +295,6 @@ pub struct WorkerReply {
     pub record: PlainRecord,
 }
 
-impl<D> Outcome<D> {
-    /// The message is finished, without outputs or a reply.
-    pub const DONE: Self = Self::Done { outputs: Vec::new(), reply: None };
-
-    /// Size of the outputs, the reply and the error text.
-    #[must_use]
-    pub fn bytes(&self) -> usize {
-        match self {
-            Self::Done { outputs, reply } => {
-                let records = outputs.iter().map(|output| &output.record).chain(reply.as_deref());
-                records.map(PlainRecord::memory_bytes).sum()
-            }
-            Self::Retry { error, .. } | Self::Reject { error } => error.len(),
-            Self::Return(headers, fate) => {
-                let sizes = headers
-                    .iter()
-                    .map(|(name, value)| 64 + name.len() + value.as_ref().map_or(0, Bytes::len));
-                sizes.sum::<usize>() + if let Fate::Reject(error) = fate { error.len() } else { 0 }
-            }
-            Self::Release | Self::Extend(_) | Self::Resume(_) | Self::DoneInTurn => 0,
-        }
-    }
-}
-
 impl From<Series> for Extras {
     fn from(series: Series) -> Self {
         Self { series, ..Self::default() }
@@ -411,7 +306,9 @@ impl Reply {
     #[must_use]
     pub const fn taken(&self) -> Option<&Taken> {
         match self {
-            Self::Taken(it) | Self::TakenWithTimes(it, _) => Some(it),
+            Self::Taken(it)
+            | Self::TakenWithTimes(it, _)
+            | Self::Session(SessionReply::Steps(it, _)) => Some(it),
             _ => None,
         }
     }
@@ -438,8 +335,9 @@ impl Call {
                 at_most("settlements", settlements.len(), limits::CALL_MESSAGES_MAX, "items")?;
                 let bytes = settlements.iter().map(|it| it.outcome.bytes()).sum();
                 at_most("settlements", bytes, limits::SETTLE_BYTES_MAX, "bytes")?;
-                settlements.iter().try_for_each(|settlement| match settlement.outcome {
-                    Outcome::Resume(lease) if !lease.is_zero() => check_lease(Some(lease)),
+                settlements.iter().try_for_each(|settlement| match &settlement.outcome {
+                    Outcome::Step(step) => check_state(step.state.as_ref()),
+                    Outcome::Resume(lease) if !lease.is_zero() => check_lease(Some(*lease)),
                     Outcome::Extend(lease) => check_lease(lease.filter(|it| !it.is_zero())),
                     _ => Ok(()),
                 })

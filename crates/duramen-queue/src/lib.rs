@@ -74,4 +74,6 @@ pub use policy::{DELIVERY_SETTINGS, NODE_SETTINGS, Policy, SETTINGS, Setting, St
 pub use report::{Counted, Explanation, Length, Page, Peeked, Reason, Status, Summary};
 pub use routes::{Candidate, Hop, Routes, Selected};
 pub use sender::{SendOutcome, Sending};
-pub use session_call::{Accept, Granted, SessionAction, SessionCall, SessionLock, SessionReply};
+pub use session_call::{
+    Accept, Granted, SessionAction, SessionCall, SessionLock, SessionReply, Step,
+};

@@ -20,6 +20,11 @@ pub trait Partition: Routes {
     /// The topic's name and the partition's number.
     fn name(&self) -> (&str, PartitionId);
 
+    /// The topic's number of partitions. It is at least one, and fixed while a queue has sessions.
+    fn partition_count(&self) -> u32 {
+        1
+    }
+
     /// The offsets from the log start to the last stable offset. While a deletion is being prepared,
     /// they must begin at its new start. They begin earlier again if it is abandoned.
     fn offsets(&self) -> Range<Offset>;

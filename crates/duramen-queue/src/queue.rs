@@ -13,6 +13,7 @@ mod examine;
 mod expiry;
 mod explain;
 mod forward;
+mod free;
 mod index;
 mod inspect;
 mod keys;
@@ -28,6 +29,7 @@ mod session_waiters;
 mod settle;
 mod skip;
 mod states;
+mod steps;
 mod waiters;
 
 use std::sync::Arc;

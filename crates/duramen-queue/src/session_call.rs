@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use duramen_record::PlainRecord;
 use duramen_types::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::call::{DeliveryId, Take, at_most, check_lease};
+use crate::call::{DeliveryId, Output, Take, Taken, at_most, check_lease};
 use crate::error::QueueError;
 use crate::limits;
 
@@ -24,6 +25,26 @@ pub enum SessionCall {
         /// The number of sessions before the page.
         skip: usize,
     },
+    /// Leases the first message of each of some free sessions, which stay taken for as long as those
+    /// leases last. Returns [`SessionReply::Steps`]. This and all later calls need feature level 14.
+    Steps(Take),
+    /// Waits up to this long for a free session with a message. Returns [`crate::Reply::Available`].
+    Watch(Duration),
+    /// Counts the sessions that [`Self::List`] lists for this time. Returns [`SessionReply::Count`].
+    Count(Option<Timestamp>),
+}
+
+/// The result of a worker's step. `D` identifies the destination of an output.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Step<D> {
+    /// Replaces or deletes the state of the message's session.
+    pub state: Option<Bytes>,
+    /// For the holder of a lock: the number of the state, as in [`SessionAction::SetState`].
+    pub number: u64,
+    /// Records for any topics.
+    pub outputs: Vec<Output<D>>,
+    /// The record for the address in the message's `reply-to`.
+    pub reply: Option<Box<PlainRecord>>,
 }
 
 /// A worker's request for a session.
@@ -79,6 +100,10 @@ pub enum SessionReply {
     State(Option<Bytes>),
     /// The keys of sessions.
     Names(Vec<Vec<u8>>),
+    /// Leased messages, and the state of each one's session.
+    Steps(Taken, Vec<Option<Bytes>>),
+    /// A number of sessions.
+    Count(usize),
 }
 
 /// A new or renewed lock. It lasts until at least `waited + lease` after the call began.
@@ -90,6 +115,10 @@ pub struct Granted {
     pub lease: Duration,
     /// How long the call waited for it.
     pub waited: Duration,
+}
+
+pub(crate) fn check_state(state: Option<&Bytes>) -> Result<(), QueueError> {
+    at_most("state", state.map_or(0, Bytes::len), limits::SESSION_STATE_BYTES_MAX, "bytes")
 }
 
 impl SessionCall {
@@ -105,18 +134,22 @@ impl SessionCall {
                     at_most("worker", take.worker.len(), limits::WORKER_NAME_BYTES_MAX, "bytes")
                         .and(at_most("unsettled", open.len(), limits::CALL_MESSAGES_MAX, "items"))
                 }
-                SessionAction::SetState(Some(state), _) => {
-                    at_most("state", state.len(), limits::SESSION_STATE_BYTES_MAX, "bytes")
-                }
+                SessionAction::SetState(state, _) => check_state(state.as_ref()),
                 _ => Ok(()),
             }),
-            Self::List { .. } => Ok(()),
+            Self::Steps(take) => {
+                at_most("worker", take.worker.len(), limits::WORKER_NAME_BYTES_MAX, "bytes")?;
+                check_lease(take.lease)
+            }
+            Self::List { .. } | Self::Watch(_) | Self::Count(_) => Ok(()),
         }
     }
 
     pub(crate) const fn wait(&self) -> Duration {
         match self {
             Self::Accept(Accept { wait, .. })
+            | Self::Steps(Take { wait, .. })
+            | Self::Watch(wait)
             | Self::Held(
                 _,
                 SessionAction::Take(Take { wait, .. }, _) | SessionAction::Watch(wait),

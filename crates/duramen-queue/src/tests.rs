@@ -26,6 +26,7 @@ mod scheduled;
 mod selection;
 mod series;
 mod sessions;
+mod steps;
 mod workers;
 
 use std::time::Duration;

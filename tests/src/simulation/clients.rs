@@ -18,6 +18,7 @@ mod queue;
 mod rights;
 mod servicebus;
 mod settings;
+mod steps;
 mod transactions;
 
 use std::pin::Pin;

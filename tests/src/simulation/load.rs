@@ -37,6 +37,8 @@ pub enum Load {
     Appends,
     /// The SDK runs transactions with offsets, and a group copies their records exactly once.
     NativeTransactions,
+    /// Workers settle messages together with the states of their sessions and with outputs.
+    Steps,
     /// Settings change while many features are in use. Scenes aim faults at the changes.
     Mixed,
     /// An operator administers unequal nodes while each in turn is missing.
@@ -60,6 +62,7 @@ impl Load {
         Self::Rights,
         Self::Appends,
         Self::NativeTransactions,
+        Self::Steps,
         Self::Mixed,
         Self::DifferentNodes,
     ];
@@ -82,6 +85,7 @@ impl Load {
             Self::Rights => "rights",
             Self::Appends => "appends",
             Self::NativeTransactions => "native-transactions",
+            Self::Steps => "steps",
             Self::Mixed => "mixed",
             Self::DifferentNodes => "different-nodes",
         }
@@ -123,7 +127,7 @@ impl Load {
             | Self::Amqp
             | Self::ServiceBus
             | Self::Rights => FeatureLevel::THIRTEEN,
-            Self::Appends | Self::NativeTransactions => FeatureLevel::FOURTEEN,
+            Self::Appends | Self::NativeTransactions | Self::Steps => FeatureLevel::FOURTEEN,
             Self::Mixed | Self::DifferentNodes => FeatureLevel::NEWEST,
         }
     }

@@ -23,8 +23,8 @@ pub(super) use self::clients::{
 pub(super) use self::faults::{Episode, Sickness};
 pub(super) use self::topics::{
     BALANCES, BULK, COPIES, CREDITS, DEAD_TASKS, DEBITS, EVENTS, GUARDED, PROBES,
-    QUEUE_RETENTION_MS, SESSION_JOBS, SESSION_RESULTS, TASKS, TRANSFER_PARTITIONS, TRANSFERS,
-    TopicPlan,
+    QUEUE_RETENTION_MS, SESSION_JOBS, SESSION_RESULTS, STEP_COUNTS, STEP_PARTITIONS, STEPS, TASKS,
+    TRANSFER_PARTITIONS, TRANSFERS, TopicPlan,
 };
 use super::load::{Load, Preset};
 use super::rng::Rng;
@@ -226,7 +226,7 @@ fn draw_loads(seed: u64, preset: &Preset) -> BTreeSet<Load> {
         let mut menu: Vec<Load> =
             Load::ALL.iter().copied().filter(|load| !load.is_scripted()).collect();
         // These loads are light, so they join the others instead of replacing one.
-        let light = [Load::Appends, Load::NativeTransactions];
+        let light = [Load::Appends, Load::NativeTransactions, Load::Steps];
         menu.retain(|load| !light.contains(load));
         rng.shuffle(&mut menu);
         for load in menu.into_iter().take(rng.pick(&[1, 1, 1, 2, 2, 3])) {

@@ -11,9 +11,9 @@ use duramen_tests::queues::steps::{create, number_of, numbered, produce, start, 
 use crate::program;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn session_has_one_partition_and_one_owner() {
+async fn session_has_one_place_and_one_owner() {
     let (mut cluster, client) = start(&program()).await.unwrap();
-    Box::pin(second_partition_is_refused(&client)).await.unwrap();
+    Box::pin(second_topic_and_further_partitions_are_refused(&client)).await.unwrap();
     Box::pin(lock_is_renewed_in_the_background(&client)).await.unwrap();
     Box::pin(session_survives_its_leader(&mut cluster, &client)).await.unwrap();
     cluster.passed();
@@ -26,19 +26,15 @@ async fn next(session: &mut QueueSession, number: u64) -> Outcome<Message> {
     Ok(message)
 }
 
-async fn second_partition_is_refused(client: &Client) -> Outcome {
+async fn second_topic_and_further_partitions_are_refused(client: &Client) -> Outcome {
     let queue = create(client, "narrow", &[("sessions", "on")]).await?;
     client.admin().create_topic(topic("wide").partitions(2)).await?;
     let wide = QueueChange::default().topic("wide");
-    let errors = [
-        queue.alter(wide.clone()).await.err(),
-        client.queue("wide").create(wide.set("sessions", "on")).await.err(),
-        client.admin().add_partitions("narrow", 2).await.err(),
-    ];
-    for error in errors {
-        let error = error.ok_or("a second partition was accepted")?;
-        assert!(error.to_string().contains("one partition"), "{error}");
-    }
+    let error = queue.alter(wide).await.err().ok_or("a second topic was accepted")?;
+    assert!(error.to_string().contains("reads one topic"), "{error}");
+    let grown = client.admin().add_partitions("narrow", 2).await;
+    let error = grown.err().ok_or("a further partition was accepted")?;
+    assert!(error.to_string().contains("must stay in their partitions"), "{error}");
     Ok(())
 }
 

@@ -45,8 +45,14 @@ impl Queues {
         local.metadata().wait_for(MetadataIndex::new(ledger.get())).await?;
         // The worker should try other partitions while this one cannot commit.
         let is_stalled = || local.replicas.get(id).is_some_and(|it| it.group.is_disk_behind());
-        if matches!(call, Call::Take(_) | Call::Watch(_) | Call::Demand(_) | Call::DemandWith(..))
-            && is_stalled()
+        if matches!(
+            call,
+            Call::Take(_)
+                | Call::Watch(_)
+                | Call::Demand(_)
+                | Call::DemandWith(..)
+                | Call::Session(SessionCall::Steps(_) | SessionCall::Watch(_))
+        ) && is_stalled()
         {
             return Err(BrokerError::Overloaded);
         }

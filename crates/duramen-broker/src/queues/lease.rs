@@ -1,24 +1,22 @@
-//! Finds a partition with deliverable messages and leases them.
-//!
-//! A call takes from one partition at a time, so it never leases more than it returns. It first
-//! tries a few partitions, chosen by the weights of their topics, and then watches all of them.
+//! Leases the messages of one partition of a queue, and charges their memory.
 
-use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use bytes::Bytes;
 use duramen_boxed::boxed;
 use duramen_net::{Account, Charge};
-use duramen_queue::keys::{ACTIVE_WORKERS, MAX_PRIORITY, One};
-use duramen_queue::{Call, DeliveryId, Demand, Extras, Reply, Standing, Take, Taken};
+use duramen_queue::keys::{ACTIVE_WORKERS, One};
+use duramen_queue::{
+    Call, DeliveryId, Demand, Extras, Reply, SessionCall, SessionReply, Standing, Take, Taken,
+};
 use duramen_types::{ErrorKind, FeatureLevel, PartitionId, Timestamp, TopicPartition};
-use futures::StreamExt as _;
 use tokio::time::Instant;
 
 use super::Queues;
 use super::actor::release;
 use super::format::Receipt;
-use super::removal::own_topics;
+use super::search::{Hit, Search};
 use super::sources::{OpenQueue, Source};
 use crate::access::authorize::{Caller, Operation};
 use crate::error::BrokerError;
@@ -39,6 +37,9 @@ pub struct ReceiveRequest {
     pub extras: Extras,
     /// Whether the listener [counts](Queues::add_consumer) its consumers. Otherwise, this call shows a worker.
     pub is_counted: bool,
+    /// For a queue with sessions: takes the first messages of free sessions, with their states. The
+    /// standing and the extras have no effect then. Needs feature level 14.
+    pub with_state: bool,
 }
 
 impl From<Take> for ReceiveRequest {
@@ -50,6 +51,7 @@ impl From<Take> for ReceiveRequest {
             standing: Standing::default(),
             extras: Extras::default(),
             is_counted: false,
+            with_state: false,
         }
     }
 }
@@ -76,13 +78,38 @@ impl ReceiveRequest {
             .filter(|it| *it != Standing::default() && state.level() >= FeatureLevel::NINE))
     }
 
+    async fn search(
+        &self,
+        open: &OpenQueue<'_>,
+        wait: Duration,
+    ) -> Result<Option<Hit>, BrokerError> {
+        let mut sources = open.sources();
+        let standing = self.standing_in(open, sources.len())?;
+        if let Some(only) = &self.partitions {
+            sources.retain(|source| only.contains(&source.id));
+        }
+        let search = Search {
+            open,
+            preferred: self.preferred.as_ref(),
+            taking: &|wait| self.taking(standing, wait, open.local.metadata().level()),
+            watching: &|wait| self.watching(standing, wait),
+        };
+        search.run(sources, wait).await
+    }
+
     pub(super) fn watching(&self, standing: Option<Standing>, wait: Duration) -> Call {
+        if self.with_state {
+            return Call::Session(SessionCall::Watch(wait));
+        }
         let Some(standing) = standing else { return Call::Watch(wait) };
         Call::Demand(Demand { take: Take { wait, ..self.take.clone() }, standing, is_watch: true })
     }
 
     fn taking(&self, standing: Option<Standing>, wait: Duration, level: FeatureLevel) -> Call {
         let take = Take { wait, ..self.take.clone() };
+        if self.with_state {
+            return Call::Session(SessionCall::Steps(take));
+        }
         match standing {
             _ if self.extras != Extras::default() && level >= FeatureLevel::TEN => {
                 Call::DemandWith(
@@ -105,14 +132,28 @@ pub struct Received {
     pub taken: Taken,
     /// When each message was first delivered; empty unless the request asked for it.
     pub first_times: Vec<Timestamp>,
+    /// The state of each message's session; empty unless the request asked for it.
+    pub states: Vec<Option<Bytes>>,
     /// The memory of the messages, which is charged to the client's connection.
     pub charge: Charge,
 }
 
 impl Received {
-    /// Returns the size of the messages.
+    /// Returns the messages of a reply. Their memory is not charged yet.
+    pub(super) fn of(source: Source, reply: Reply, account: &Account) -> Result<Self, BrokerError> {
+        let (taken, first_times, states) = match reply {
+            Reply::Taken(taken) => (taken, Vec::new(), Vec::new()),
+            Reply::TakenWithTimes(taken, first_times) => (taken, first_times, Vec::new()),
+            Reply::Session(SessionReply::Steps(taken, states)) => (taken, Vec::new(), states),
+            _ => return Err(BrokerError::UnexpectedAnswer),
+        };
+        Ok(Self { source, taken, first_times, states, charge: account.empty() })
+    }
+
+    /// Returns the size of the messages and their states.
     pub(super) fn bytes(&self) -> usize {
-        self.taken.deliveries.iter().map(|it| it.record.memory_bytes()).sum()
+        let records = self.taken.deliveries.iter().map(|it| it.record.memory_bytes());
+        records.chain(self.states.iter().flatten().map(Bytes::len)).sum()
     }
 
     /// Returns the receipt of one of the deliveries.
@@ -144,19 +185,23 @@ impl Queues {
                 Some(bytes) => (Some(account.take(bytes, bytes).await), Duration::ZERO),
                 None => (None, deadline.saturating_duration_since(Instant::now())),
             };
-            let sources = open.sources();
-            let standing = request.standing_in(&open, sources.len())?;
-            let search = Search { open: &open, request, standing, started };
-            match Box::pin(search.run(sources, wait.min(limits::WAIT_SLICE))).await {
-                Ok(Some((source, taken, first_times))) => {
-                    let bytes = taken.deliveries.iter().map(|it| it.record.memory_bytes()).sum();
+            if request.with_state {
+                open.check_steps()?;
+            }
+            match Box::pin(request.search(&open, wait.min(limits::WAIT_SLICE))).await {
+                Ok(Some(Hit { source, reply, asked_at })) => {
+                    let mut received = Received::of(source, reply, account)?;
+                    received.taken.waited =
+                        received.taken.waited.saturating_add(asked_at - started);
+                    let bytes = received.bytes();
                     let reserved = reserved.and_then(|mut it| it.resize(bytes).then_some(it));
                     if let Some(charge) = reserved.or_else(|| account.take_now(bytes)) {
-                        return Ok(Some(Received { source, taken, first_times, charge }));
+                        return Ok(Some(Received { charge, ..received }));
                     }
                     // The client has not read its earlier responses.
-                    let releasing = release(&taken);
-                    drop(taken);
+                    let releasing = release(&received.taken);
+                    let source = received.source.clone();
+                    drop(received);
                     open.call(&source, releasing).await?;
                     needed = Some(bytes);
                 }
@@ -171,135 +216,5 @@ impl Queues {
                 }
             }
         }
-    }
-}
-
-struct Search<'a> {
-    open: &'a OpenQueue<'a>,
-    request: &'a ReceiveRequest,
-    standing: Option<Standing>,
-    started: Instant,
-}
-
-type Found = Result<Option<(Source, Taken, Vec<Timestamp>)>, BrokerError>;
-
-impl Search<'_> {
-    async fn run(&self, mut sources: Vec<Source>, wait: Duration) -> Found {
-        if let Some(only) = &self.request.partitions {
-            sources.retain(|source| only.contains(&source.id));
-        }
-        match sources.as_slice() {
-            [] => {
-                tokio::time::sleep(wait).await;
-                return Ok(None);
-            }
-            [only] => return self.take(only, wait).await,
-            _ => {}
-        }
-        for source in self.first_choices(&sources) {
-            if let Ok(Some(found)) = self.take(source, Duration::ZERO).await {
-                return Ok(Some(found));
-            }
-        }
-        let first = self.random(sources.len());
-        sources.rotate_left(first);
-        self.watch(&sources, wait).await
-    }
-
-    /// Returns the preferred partition, and one random partition of some topics. A topic comes next
-    /// with a probability that is proportional to its weight.
-    fn first_choices<'s>(&self, sources: &'s [Source]) -> Vec<&'s Source> {
-        let preferred = self.request.preferred.as_ref().and_then(|(topic, partition)| {
-            sources.iter().find(|it| *it.topic == **topic && it.id.partition == *partition)
-        });
-        let mut choices = Vec::from_iter(preferred);
-        let mut weighted = Vec::new();
-        for topic in sources.chunk_by(|one, next| one.id.topic == next.id.topic) {
-            let source = &topic[self.random(topic.len())];
-            let weight = self.open.queue.topics.get(&source.id.topic).map_or(1, |it| it.weight);
-            weighted.push((source, weight));
-        }
-        if self.has_backlog_by_priority() {
-            weighted.sort_by_key(|(_, weight)| Reverse(*weight));
-            choices.extend(weighted.into_iter().map(|(source, _)| source));
-            return choices;
-        }
-        let mut lots = Vec::new();
-        for (source, weight) in weighted {
-            lots.extend((0..weight.min(duramen_metadata::WEIGHT_MAX)).map(|_| source));
-        }
-        while choices.len() < limits::FIRST_CHOICES {
-            lots.retain(|source| choices.last().is_none_or(|last| last.id != source.id));
-            if lots.is_empty() {
-                break;
-            }
-            choices.push(lots[self.random(lots.len())]);
-        }
-        choices
-    }
-
-    /// Whether the queue has kept a topic for each priority from before feature level 9. All new messages
-    /// go to the lightest one, so a draw would let them overtake older ones of the same priority.
-    fn has_backlog_by_priority(&self) -> bool {
-        let queue = &self.open.queue;
-        queue.settings.contains_key(MAX_PRIORITY.name())
-            && own_topics(&self.open.local.metadata().state(), queue).len() == queue.topics.len()
-    }
-
-    /// Takes from the first partition that reports a deliverable message.
-    async fn watch(&self, sources: &[Source], wait: Duration) -> Found {
-        let deadline = Instant::now() + wait;
-        let watch = |source| self.is_available(source, deadline);
-        let mut unwatched = sources.iter();
-        let mut watches = futures::stream::FuturesUnordered::new();
-        watches.extend(unwatched.by_ref().take(limits::PARTITIONS_WATCHED).map(watch));
-        let mut result = Err(BrokerError::NoLeader);
-        while let Some((source, available)) = watches.next().await {
-            if matches!(available, Ok(true)) {
-                if let Ok(Some(found)) = self.take(source, Duration::ZERO).await {
-                    return Ok(Some(found));
-                }
-                // Another worker was faster, or this one may not take the message.
-                if Instant::now() < deadline {
-                    tokio::time::sleep(limits::WATCH_AGAIN).await;
-                    watches.push(watch(source));
-                    continue;
-                }
-            }
-            result = result.or(available.map(|_| None));
-            watches.extend(unwatched.next().map(watch));
-        }
-        result
-    }
-
-    async fn is_available<'s>(
-        &self,
-        source: &'s Source,
-        deadline: Instant,
-    ) -> (&'s Source, Result<bool, BrokerError>) {
-        let wait = deadline.saturating_duration_since(Instant::now());
-        let reply = self.call(source, self.request.watching(self.standing, wait)).await;
-        (source, reply.map(|reply| reply == Reply::Available(true)))
-    }
-
-    async fn take(&self, source: &Source, wait: Duration) -> Found {
-        let before = self.started.elapsed();
-        let call = self.request.taking(self.standing, wait, self.open.local.metadata().level());
-        let (taken, first_times) = match self.call(source, call).await? {
-            Reply::Taken(taken) => (taken, Vec::new()),
-            Reply::TakenWithTimes(taken, first_times) => (taken, first_times),
-            _ => return Err(BrokerError::UnexpectedAnswer),
-        };
-        let waited = before.saturating_add(taken.waited);
-        Ok((!taken.deliveries.is_empty())
-            .then(|| (source.clone(), Taken { waited, ..taken }, first_times)))
-    }
-
-    async fn call(&self, source: &Source, call: Call) -> Result<Reply, BrokerError> {
-        self.open.call_within((source.id, source.ledger), call, Duration::ZERO).await
-    }
-
-    fn random(&self, count: usize) -> usize {
-        usize::try_from(self.open.local.env.random.below(count as u64)).unwrap_or(0)
     }
 }

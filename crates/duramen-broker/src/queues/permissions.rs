@@ -1,6 +1,6 @@
 //! Authorizes the forwarded calls of queues at the leader.
 
-use duramen_queue::{Call, JobAction, Outcome, QueueError};
+use duramen_queue::{Call, JobAction, QueueError};
 use duramen_types::{LedgerId, MetadataIndex, TopicPartition};
 
 use crate::access::authorize::{Caller, Operation, Resource};
@@ -66,8 +66,7 @@ pub(crate) fn authorize_queue_call(
     }
     match call {
         Call::Settle(all) => all.iter().try_for_each(|settlement| {
-            let Outcome::Done { outputs, .. } = &settlement.outcome else { return Ok(()) };
-            let topics = outputs.iter().map(|output| output.destination.topic);
+            let topics = settlement.outcome.outputs().iter().map(|output| output.destination.topic);
             local.authorize_topics(caller, Operation::Write, topics)
         }),
         Call::Reset { .. } => local.authorize_topic(caller, Operation::Read, "", id.topic),

@@ -6,30 +6,96 @@ use bytes::Bytes;
 use duramen_boxed::boxed;
 use duramen_metadata::{Queue, State};
 use duramen_net::Account;
+use duramen_queue::keys::SESSIONS;
 use duramen_queue::{
     Accept, Call, DeliveryId, Granted, Reply, SessionAction, SessionCall, SessionLock,
     SessionReply, Take,
 };
-use duramen_types::Timestamp;
+use duramen_record::partition_for_key;
+use duramen_types::{FeatureLevel, Timestamp};
+use tokio::time::Instant;
 
+use super::search::{Hit, Search};
+use super::sources::OpenQueue;
 use super::{Queues, Received, Source};
 use crate::access::authorize::Operation;
 use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::limits;
 
-/// With more partitions, a key could be in two of them, and have two holders.
+/// With more topics, a key could be in two of them, and have two holders.
 pub(super) fn check_partitions(state: &State, queue: &Queue) -> Result<(), BrokerError> {
-    let topics = queue.topics.keys().filter_map(|id| state.topic_by_id(*id));
-    if queue.holder.is_some() || topics.map(|it| it.partitions.len()).sum::<usize>() > 1 {
-        Err(needs_one_partition())
-    } else {
+    let topics: Vec<_> = queue.topics.keys().filter_map(|id| state.topic_by_id(*id)).collect();
+    if queue.holder.is_some() || topics.len() > 1 {
+        return Err(needs_one_topic());
+    }
+    if topics.iter().any(|topic| topic.partitions.len() > 1) {
+        state.require(FeatureLevel::FOURTEEN)?;
+    }
+    Ok(())
+}
+
+fn needs_one_topic() -> BrokerError {
+    BrokerError::invalid("sessions", "need a queue that reads one topic")
+}
+
+impl OpenQueue<'_> {
+    /// Checks that the queue and the cluster have steps.
+    pub(super) fn check_steps(&self) -> Result<(), BrokerError> {
+        self.local.metadata().state().require(FeatureLevel::FOURTEEN)?;
+        if !SESSIONS.is(&self.queue.settings, &"on") {
+            return Err(BrokerError::invalid("queue", "needs the setting sessions=on for a state"));
+        }
         Ok(())
+    }
+
+    /// Returns the partitions of a queue with sessions in their order. There is at least one.
+    fn session_sources(&self) -> Result<Vec<Source>, BrokerError> {
+        check_partitions(&self.local.metadata().state(), &self.queue)?;
+        let sources = self.sources();
+        if sources.is_empty() { Err(needs_one_topic()) } else { Ok(sources) }
+    }
+
+    /// Returns the partition with the session of a key.
+    fn home(&self, key: &[u8]) -> Result<Source, BrokerError> {
+        let mut sources = self.session_sources()?;
+        let count = u32::try_from(sources.len()).unwrap_or(u32::MAX);
+        Ok(sources.swap_remove(partition_for_key(key, count).get() as usize))
+    }
+
+    /// Locks a free session in any of several partitions.
+    async fn accept_any(
+        &self,
+        sources: Vec<Source>,
+        accept: &Accept,
+    ) -> Result<Option<Granted>, BrokerError> {
+        let started = Instant::now();
+        let search = Search {
+            open: self,
+            preferred: None,
+            taking: &|wait| Call::Session(SessionCall::Accept(Accept { wait, ..accept.clone() })),
+            watching: &|wait| Call::Session(SessionCall::Watch(wait)),
+        };
+        loop {
+            let left = accept.wait.saturating_sub(started.elapsed());
+            // A partition without a leader is asked again in the next slice.
+            let searching = search.run(sources.clone(), left.min(limits::WAIT_SLICE));
+            if let Some(Hit { reply, asked_at, .. }) = Box::pin(searching).await? {
+                let waited = asked_at - started;
+                return Ok(granted(reply)?.map(|it| Granted { waited: it.waited + waited, ..it }));
+            }
+            if started.elapsed() >= accept.wait {
+                return Ok(None);
+            }
+        }
     }
 }
 
-fn needs_one_partition() -> BrokerError {
-    BrokerError::invalid("sessions", "need a queue that reads one topic with one partition")
+fn granted(reply: Reply) -> Result<Option<Granted>, BrokerError> {
+    match reply {
+        Reply::Session(SessionReply::Granted(granted)) => Ok(granted),
+        _ => Err(BrokerError::UnexpectedAnswer),
+    }
 }
 
 impl Queues {
@@ -46,10 +112,17 @@ impl Queues {
         mut accept: Accept,
     ) -> Result<Option<Granted>, BrokerError> {
         accept.wait = accept.wait.min(limits::LONG_WAIT);
-        match self.call_sessions(session, queue, SessionCall::Accept(accept)).await?.1 {
-            Reply::Session(SessionReply::Granted(granted)) => Ok(granted),
-            _ => Err(BrokerError::UnexpectedAnswer),
-        }
+        let open = self.open_at_level_twelve(session, Operation::Read, queue).await?;
+        open.note_poll();
+        let call = Call::Session(SessionCall::Accept(accept.clone()));
+        call.check()?;
+        let mut sources = open.session_sources()?;
+        let source = match &accept.name {
+            Some(key) => open.home(key)?,
+            None if sources.len() > 1 => return open.accept_any(sources, &accept).await,
+            None => sources.remove(0),
+        };
+        granted(open.call_examined(&source, call).await?)
     }
 
     /// Returns a page of the sessions whose state was stored since a time, or else of those with messages.
@@ -62,12 +135,32 @@ impl Queues {
         session: &Session,
         queue: &str,
         since: Option<Timestamp>,
-        skip: usize,
+        mut skip: usize,
     ) -> Result<Vec<Vec<u8>>, BrokerError> {
-        match self.call_sessions(session, queue, SessionCall::List { since, skip }).await?.1 {
-            Reply::Session(SessionReply::Names(names)) => Ok(names),
-            _ => Err(BrokerError::UnexpectedAnswer),
+        let open = self.open_at_level_twelve(session, Operation::Read, queue).await?;
+        let sources = open.session_sources()?;
+        for (place, source) in sources.iter().enumerate() {
+            if place + 1 < sources.len() {
+                let count = Call::Session(SessionCall::Count(since));
+                let Reply::Session(SessionReply::Count(count)) =
+                    open.call_examined(source, count).await?
+                else {
+                    return Err(BrokerError::UnexpectedAnswer);
+                };
+                if skip >= count {
+                    skip -= count;
+                    continue;
+                }
+            }
+            let list = Call::Session(SessionCall::List { since, skip });
+            match open.call_examined(source, list).await? {
+                // Its sessions have ended since they were counted.
+                Reply::Session(SessionReply::Names(names)) if names.is_empty() => skip = 0,
+                Reply::Session(SessionReply::Names(names)) => return Ok(names),
+                _ => return Err(BrokerError::UnexpectedAnswer),
+            }
         }
+        Ok(Vec::new())
     }
 
     /// Returns the calls of a session's holder.
@@ -79,21 +172,6 @@ impl Queues {
         lock: &'a SessionLock,
     ) -> HeldSession<'a> {
         HeldSession { queues: self, session, queue, lock }
-    }
-
-    async fn call_sessions(
-        &self,
-        session: &Session,
-        queue: &str,
-        call: SessionCall,
-    ) -> Result<(Source, Reply), BrokerError> {
-        let open = self.open_at_level_twelve(session, Operation::Read, queue).await?;
-        if !matches!(call, SessionCall::List { .. }) {
-            open.note_poll();
-        }
-        let [source] = open.sources().try_into().map_err(|_| needs_one_partition())?;
-        let reply = open.call_examined(&source, Call::Session(call)).await?;
-        Ok((source, reply))
     }
 }
 
@@ -187,8 +265,12 @@ impl HeldSession<'_> {
     }
 
     async fn call(&self, action: SessionAction) -> Result<(Source, Reply), BrokerError> {
-        self.queues
-            .call_sessions(self.session, self.queue, SessionCall::Held(self.lock.clone(), action))
-            .await
+        let open =
+            self.queues.open_at_level_twelve(self.session, Operation::Read, self.queue).await?;
+        open.note_poll();
+        let source = open.home(&self.lock.name)?;
+        let call = Call::Session(SessionCall::Held(self.lock.clone(), action));
+        let reply = open.call_examined(&source, call).await?;
+        Ok((source, reply))
     }
 }

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use duramen_boxed::boxed;
 use duramen_node::find_fresh;
 use duramen_queue::limits::{CALL_MESSAGES_MAX, SETTLE_BYTES_MAX};
-use duramen_queue::{Call, Destination, Outcome, Output, QueueError, Reply, Settled, Settlement};
+use duramen_queue::{
+    Call, Destination, Outcome, Output, QueueError, Reply, Settled, Settlement, Step,
+};
 use duramen_record::PlainRecord;
 use duramen_types::{FeatureLevel, PartitionId, Timestamp, TopicPartition};
 
@@ -54,6 +56,9 @@ impl Queues {
         let newest = stored.map(|(receipt, _)| receipt.ledger.get()).max();
         find_fresh(local, |state| (Some(state.applied().get()) >= newest).then_some(())).await?;
         let open = self.open_queue(session, Operation::Read, name).await?;
+        if settlements.iter().any(|(_, outcome)| matches!(outcome, Outcome::Step(_))) {
+            open.check_steps()?;
+        }
 
         let mut results = vec![Settled::LeaseLost; settlements.len()];
         let mut resolver = Resolver::new(&self.gate, session);
@@ -114,13 +119,16 @@ impl<'a> Resolver<'a> {
         source: PartitionId,
     ) -> Result<Outcome<TopicPartition>, BrokerError> {
         Ok(match outcome {
-            Outcome::Done { outputs: named, mut reply } => {
-                let mut outputs = Vec::with_capacity(named.len());
-                for output in named {
-                    outputs.push(self.output(output, source).await?);
-                }
+            Outcome::Done { outputs, mut reply } => {
+                let outputs = self.outputs(outputs, source).await?;
                 reply.iter_mut().try_for_each(|reply| self.set_timestamp(reply))?;
                 Outcome::Done { outputs, reply }
+            }
+            Outcome::Step(step) => {
+                let Step { state, number, outputs, mut reply } = *step;
+                let outputs = self.outputs(outputs, source).await?;
+                reply.iter_mut().try_for_each(|reply| self.set_timestamp(reply))?;
+                Outcome::Step(Box::new(Step { state, number, outputs, reply }))
             }
             Outcome::Retry { delay, error } => Outcome::Retry { delay, error },
             Outcome::Reject { error } => Outcome::Reject { error },
@@ -135,6 +143,18 @@ impl<'a> Resolver<'a> {
             Outcome::DoneInTurn if self.has_series()? => Outcome::DoneInTurn,
             Outcome::DoneInTurn => Outcome::DONE,
         })
+    }
+
+    async fn outputs(
+        &mut self,
+        named: Vec<Output<OutputTopic>>,
+        source: PartitionId,
+    ) -> Result<Vec<Output<TopicPartition>>, BrokerError> {
+        let mut outputs = Vec::with_capacity(named.len());
+        for output in named {
+            outputs.push(self.output(output, source).await?);
+        }
+        Ok(outputs)
     }
 
     pub(crate) async fn output(

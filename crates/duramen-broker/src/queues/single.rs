@@ -105,8 +105,7 @@ impl Received {
         reply: Reply,
         account: &Account,
     ) -> Result<Self, BrokerError> {
-        let Reply::Taken(taken) = reply else { return Err(BrokerError::UnexpectedAnswer) };
-        let received = Self { source, taken, first_times: Vec::new(), charge: account.empty() };
+        let received = Self::of(source, reply, account)?;
         let bytes = received.bytes();
         let charge = match account.take_now(bytes) {
             Some(charge) => charge,

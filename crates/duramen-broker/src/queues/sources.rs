@@ -189,8 +189,7 @@ impl<'a> OpenQueue<'a> {
             );
         }
         // Workers do not wait for the leader's metadata, unless it must find the topic of a reply.
-        let has_reply =
-            |it: &Settlement| matches!(it.outcome, Outcome::Done { reply: Some(_), .. });
+        let has_reply = |it: &Settlement| it.outcome.reply().is_some();
         // Before it knows of `cluster finalize`, it drops the dead letters of such a queue.
         let may_die = |it: &Settlement| {
             matches!(it.outcome, Outcome::Reject { .. } | Outcome::Retry { .. })
@@ -204,7 +203,9 @@ impl<'a> OpenQueue<'a> {
             | Call::Watch(_)
             | Call::Demand(_)
             | Call::DemandWith(..)
-            | Call::Session(SessionCall::Held(..))
+            | Call::Session(
+                SessionCall::Held(..) | SessionCall::Steps(_) | SessionCall::Watch(_),
+            )
             | Call::Settle(_) => MetadataIndex::ZERO,
             _ => self.local.metadata().applied(),
         };

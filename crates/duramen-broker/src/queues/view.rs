@@ -159,6 +159,11 @@ impl Partition for View {
         (&self.topic, self.id.partition)
     }
 
+    fn partition_count(&self) -> u32 {
+        let state = self.local.metadata().state();
+        state.topic_by_id(self.id.topic).map_or(1, |topic| destination(topic).partitions)
+    }
+
     fn offsets(&self) -> Range<Offset> {
         let next_start = self.next_starts.log();
         let progress = *self.group.progress().borrow();

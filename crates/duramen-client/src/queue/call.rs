@@ -60,6 +60,7 @@ impl Queue {
                 preferred_partition: place.partition.get(),
                 worker_priority: self.worker_priority,
                 key_series: self.key_series,
+                with_state: self.with_state,
             };
             async move { node.messages().receive(request).await }
         };
@@ -93,11 +94,15 @@ impl Queue {
         Ok(Answer { value, started, is_repeat })
     }
 
-    /// Returns the partition of a queue with sessions.
-    pub(super) async fn only_place(&self) -> Place {
+    /// Returns the partition with the session of a key, or else the next in turn.
+    pub(super) async fn session_place(&self, key: Option<&[u8]>) -> Place {
         Box::pin(self.refresh_routes()).await;
-        let next = lock(&self.routes).rotation.next(1, 1);
-        next.map_or_else(|| Place::new("", 0), |(place, _)| place)
+        let rotation = &mut lock(&self.routes).rotation;
+        let place = match key {
+            Some(key) => rotation.home(key),
+            None => rotation.next(1, 1).map(|(place, _)| place),
+        };
+        place.unwrap_or_else(|| Place::new("", 0))
     }
 
     /// Makes a call that the leader may hold for `wait`.

@@ -37,7 +37,7 @@ impl WorkCounts {
         match settlement.wire.outcome() {
             Outcome::Release | Outcome::Extend => {}
             _ if !is_accepted => self.leases_lost += 1,
-            Outcome::Done => self.done += 1,
+            Outcome::Done | Outcome::Step => self.done += 1,
             Outcome::Retry => self.retried += 1,
             Outcome::Reject => self.rejected += 1,
         }

@@ -50,7 +50,11 @@ impl Message {
                 attempt: message.attempt,
                 deliveries: message.deliveries,
                 lease_end,
-                receipt: Receipt { lease: Arc::clone(&lease), bytes: message.receipt },
+                receipt: Receipt {
+                    lease: Arc::clone(&lease),
+                    bytes: message.receipt,
+                    state: message.state,
+                },
             });
         }
         Ok(messages)
@@ -60,6 +64,13 @@ impl Message {
     #[must_use]
     pub fn id(&self) -> MessageId {
         id_of(&self.record)
+    }
+
+    /// Returns the state of the message's session, if it has one and the message was received
+    /// [with it](crate::Queue::with_state).
+    #[must_use]
+    pub const fn state(&self) -> Option<&Bytes> {
+        self.receipt.state.as_ref()
     }
 
     /// Returns the value of the last header with this key.
@@ -91,7 +102,7 @@ impl Message {
     /// Approximate size in memory.
     pub(super) fn bytes(&self) -> usize {
         let headers = self.headers.iter().map(|header| (&header.key, &header.value));
-        record_bytes([&self.key, &self.value], headers)
+        record_bytes([&self.key, &self.value], headers) + self.state().map_or(0, Bytes::len)
     }
 }
 
@@ -108,6 +119,8 @@ impl Deref for Message {
 pub struct Receipt {
     pub(super) lease: Arc<Lease>,
     pub(super) bytes: Bytes,
+    /// It is here because programs may create a [`Message`], which therefore cannot get new fields.
+    state: Option<Bytes>,
 }
 
 impl Receipt {
@@ -138,6 +151,13 @@ impl Settled {
         Self::new(Outcome::Done, None, String::new())
     }
 
+    /// Like [`done`](Self::done), and replaces or deletes the state of the message's session. The
+    /// settlement, the state of up to 256 KiB and the outputs take effect together, or not at all.
+    /// Needs a queue with `sessions=on`, and feature level 14.
+    pub fn step(state: Option<Bytes>) -> Self {
+        Self(v1::Settlement { state, ..Self::new(Outcome::Step, None, String::new()).0 })
+    }
+
     /// The attempt failed. The message is delivered again after the queue's delay, unless this was
     /// its last attempt.
     pub fn retry(error: impl Into<String>) -> Self {
@@ -160,14 +180,14 @@ impl Settled {
     }
 
     /// Adds a record that is stored exactly once if the outcome is accepted. Requires
-    /// [`done`](Self::done). The records of an outcome may take 4 MiB together.
+    /// [`done`](Self::done) or [`step`](Self::step). The records of an outcome may take 4 MiB together.
     pub fn send(mut self, topic: impl Into<String>, record: ProducerRecord) -> Self {
         self.0.outputs.push(wire_output(topic.into(), record));
         self
     }
 
     /// Sets the record for the address in the message's header `reply-to`. Requires
-    /// [`done`](Self::done).
+    /// [`done`](Self::done) or [`step`](Self::step).
     pub fn reply(mut self, record: ProducerRecord) -> Self {
         self.0.reply = Some(Box::new(wire_record(record)));
         self
@@ -184,17 +204,24 @@ pub struct Settlement {
 
 impl Settlement {
     pub(super) fn receipt(&self) -> Receipt {
-        Receipt { lease: Arc::clone(&self.lease), bytes: self.wire.receipt.clone() }
+        Receipt { lease: Arc::clone(&self.lease), bytes: self.wire.receipt.clone(), state: None }
     }
 
     pub(super) fn is_extension(&self) -> bool {
         self.wire.outcome() == Outcome::Extend
     }
 
+    pub(super) fn is_step(&self) -> bool {
+        self.wire.outcome() == Outcome::Step
+    }
+
     /// Whether the handler supplied something that a node may reject.
     pub(super) fn may_be_invalid(&self) -> bool {
         let wire = &self.wire;
-        !wire.outputs.is_empty() || wire.reply.is_some() || wire.duration_ms.is_some()
+        !wire.outputs.is_empty()
+            || wire.reply.is_some()
+            || wire.duration_ms.is_some()
+            || self.is_step()
     }
 }
 
@@ -304,7 +331,9 @@ pub(super) fn settlement_bytes(settlement: &v1::Settlement) -> usize {
         let headers = record.headers.iter().map(|header| (&header.key, &header.value));
         record_bytes([&record.key, &record.value], headers)
     });
-    settlement.error.len() + records.sum::<usize>()
+    settlement.error.len()
+        + settlement.state.as_ref().map_or(0, Bytes::len)
+        + records.sum::<usize>()
 }
 
 fn record_bytes<'a>(

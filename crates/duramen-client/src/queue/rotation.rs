@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use duramen_record::partition_for_key;
 use duramen_types::PartitionId;
 
 use super::message::Place;
@@ -48,6 +49,13 @@ impl Rotation {
             }
         }
         self.topics = topics;
+    }
+
+    /// Returns the partition of a key in the only topic.
+    pub(super) fn home(&self, key: &[u8]) -> Option<Place> {
+        let share = self.topics.first()?;
+        let partition = partition_for_key(key, share.partitions);
+        Some(Place { partition, topic: Arc::clone(&share.topic) })
     }
 
     /// Returns the next partition and the number of messages to request. With several topics, that

@@ -31,8 +31,8 @@ impl Queue {
         self.accept(Some(key.into()), Duration::ZERO).await
     }
 
-    /// Locks the free session with the oldest message. Returns `None` if there is none within `wait`,
-    /// which can be up to 60 s.
+    /// Locks the free session with the oldest message of some partition. Returns `None` if there is none
+    /// within `wait`, which can be up to 60 s.
     pub async fn next_session(&self, wait: Duration) -> Result<Option<QueueSession>, ClientError> {
         check(wait <= limits::RECEIVE_WAIT_MAX, "wait", "must be at most 60 s")?;
         self.accept(None, wait).await
@@ -65,7 +65,7 @@ impl Queue {
         wait: Duration,
     ) -> Result<Option<QueueSession>, ClientError> {
         let (wait_end, token) = (Instant::now() + wait, self.request_id());
-        let place = self.only_place().await;
+        let place = self.session_place(key.as_deref()).await;
         let call = |node: Arc<Node>| {
             let request = v1::AcceptSessionRequest {
                 queue: self.name.to_string(),
@@ -85,6 +85,7 @@ impl Queue {
         }
         let start = Instant::now().min(started + Duration::from_millis(value.waited_ms.into()));
         let end = Mutex::new(Some(start + lease));
+        let place = self.session_place(Some(&proof.key)).await;
         let holder = Arc::new(Holder { queue: self.clone(), place, proof, lease, end });
         let (open, closed) = oneshot::channel();
         self.cluster.env.tasks.request("session", Arc::clone(&holder).keep(closed)).detach();
@@ -103,12 +104,11 @@ impl Queue {
 ///
 /// ```no_run
 /// # async fn example(queue: duramen_client::Queue) -> Result<(), duramen_client::ClientError> {
-/// use duramen_client::ReceiveOptions;
+/// use duramen_client::{ReceiveOptions, Settled};
 ///
 /// if let Some(mut session) = queue.accept_session("ada").await? {
 ///     for message in session.receive(ReceiveOptions::default().max_messages(10)).await? {
-///         session.set_state(message.value.clone()).await?;
-///         session.settle(vec![message.done()]).await?;
+///         session.settle(vec![message.settled(Settled::step(message.value.clone()))]).await?;
 ///     }
 ///     session.close().await?;
 /// }
@@ -145,7 +145,7 @@ impl QueueSession {
         options.validate()?;
         check(options.lease.is_none(), "lease", "cannot be set in a session")?;
         let (holder, wait_end) = (&*self.holder, Instant::now() + options.max_wait);
-        let place = holder.queue.only_place().await;
+        let place = holder.queue.session_place(Some(&holder.proof.key)).await;
         let receipts: Bytes = self.unsettled.iter().flatten().copied().collect();
         let call = |node: Arc<Node>| {
             let request = v1::ReceiveFromSessionRequest {
@@ -177,8 +177,11 @@ impl QueueSession {
     /// and can have 10,000 of them.
     pub async fn settle(
         &mut self,
-        settlements: Vec<Settlement>,
+        mut settlements: Vec<Settlement>,
     ) -> Result<Vec<SettleResult>, ClientError> {
+        for step in settlements.iter_mut().filter(|it| it.is_step()) {
+            step.wire.state_sequence = self.next_state.fetch_add(1, Ordering::Relaxed);
+        }
         let sent: Vec<_> =
             settlements.iter().map(|it| (it.wire.receipt.clone(), it.is_extension())).collect();
         let results = self.holder.queue.settle(settlements).await?;

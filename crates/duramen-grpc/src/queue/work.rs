@@ -13,7 +13,7 @@ use duramen_net::Account;
 use duramen_net::grpc::Charged;
 use duramen_proto::v1;
 use duramen_queue::limits::REPLY_BYTES_MAX;
-use duramen_queue::{Outcome, Output, Series, Settled, Standing, Take};
+use duramen_queue::{Outcome, Output, Series, Settled, Standing, Step, Take};
 use duramen_types::PartitionId;
 
 use super::bounded::Bounded;
@@ -44,7 +44,8 @@ pub(super) async fn receive(
     let standing = Standing { priority: request.worker_priority, ..Standing::default() };
     let series = if request.key_series { Series::ByAge } else { Series::Off };
     let extras = series.into();
-    let wanted = ReceiveRequest { preferred, standing, extras, ..take.into() };
+    let with_state = request.with_state;
+    let wanted = ReceiveRequest { preferred, standing, extras, with_state, ..take.into() };
     let meter = session.reads();
     meter.check()?;
     let Some(received) = broker.queues().receive(session, &request.queue, &wanted, account).await?
@@ -73,12 +74,14 @@ pub(crate) fn response(received: Received) -> Charged<v1::ReceiveResponse> {
         received.receipt(delivery.id).encode(&mut receipts);
     }
     let mut receipts = receipts.freeze();
-    let Received { source, taken, charge, .. } = received;
+    let Received { source, taken, states, charge, .. } = received;
+    let mut states = states.into_iter();
     let messages = taken.deliveries.into_iter().map(|delivery| v1::Message {
         record: Some(record_to_wire(delivery.record)),
         receipt: receipts.split_to(Receipt::BYTES),
         attempt: delivery.attempt.into(),
         deliveries: delivery.id.number,
+        state: states.next().flatten(),
     });
     let message = v1::ReceiveResponse {
         messages: messages.collect(),
@@ -121,13 +124,15 @@ const fn applied(asked: v1::Outcome, settled: &Settled) -> v1::AppliedOutcome {
         v1::Outcome::Reject => v1::AppliedOutcome::Reject,
         v1::Outcome::Release => v1::AppliedOutcome::Release,
         v1::Outcome::Extend => v1::AppliedOutcome::Extend,
+        v1::Outcome::Step => v1::AppliedOutcome::Step,
     }
 }
 
-/// Counts outputs, replies and error texts. Error texts alone cause no delay, and neither do the
+/// Counts outputs, replies, states and error texts. Error texts alone cause no delay, and neither do the
 /// others in a call that extends a lease.
 async fn admit_outputs(meter: Meter<'_>, all: &[v1::Settlement]) -> Result<(), BrokerError> {
-    let producing = all.iter().filter(|it| !it.outputs.is_empty() || it.reply.is_some());
+    let producing =
+        all.iter().filter(|it| !it.outputs.is_empty() || it.reply.is_some() || it.state.is_some());
     let bytes: usize = producing.map(|it| size(meter, it)).sum();
     let texts: usize = all.iter().map(|it| it.error.len()).sum();
     if bytes == 0 || all.iter().any(|it| it.outcome() == v1::Outcome::Extend) {
@@ -141,12 +146,21 @@ fn settlement(wire: v1::Settlement) -> Result<(Receipt, Outcome<OutputTopic>), B
         .ok_or_else(|| invalid("receipt", "must be the receipt of a received message"))?;
     let duration = wire.duration_ms.map(Duration::from_millis);
     let outcome = match known("outcome", wire.outcome)? {
+        v1::Outcome::Step => Outcome::Step(Box::new(Step {
+            state: wire.state,
+            number: wire.state_sequence,
+            outputs: wire.outputs.into_iter().map(output).collect::<Result<_, _>>()?,
+            reply: wire.reply.map(|reply| Box::new(record_from_wire(*reply))),
+        })),
+        _ if wire.state.is_some() => {
+            return Err(invalid("outcome", "must be STEP if there is a state"));
+        }
         v1::Outcome::Done => Outcome::Done {
             outputs: wire.outputs.into_iter().map(output).collect::<Result<_, _>>()?,
             reply: wire.reply.map(|reply| Box::new(record_from_wire(*reply))),
         },
         _ if !wire.outputs.is_empty() || wire.reply.is_some() => {
-            return Err(invalid("outcome", "must be DONE if there are outputs or a reply"));
+            return Err(invalid("outcome", "must be DONE or STEP if there are outputs or a reply"));
         }
         v1::Outcome::Retry => Outcome::Retry { delay: duration, error: wire.error },
         v1::Outcome::Reject => Outcome::Reject { error: wire.error },
@@ -204,6 +218,7 @@ mod tests {
         let (retry, reply) = (v1::Outcome::Retry.into(), Some(v1::Record::default()));
         for (wire, expected) in [
             (v1::Settlement { outcome: 99, ..done.clone() }, "outcome"),
+            (v1::Settlement { state: Some("paid".into()), ..done.clone() }, "outcome"),
             (
                 v1::Settlement { outcome: retry, reply: reply.map(Box::new), ..done.clone() },
                 "outcome",

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use duramen_types::{NodeId, Offset, ReplicaId, TopicPartition};
+use duramen_types::{FeatureLevel, NodeId, Offset, ReplicaId, TopicId, TopicPartition};
 
 use super::State;
 use crate::command::NewPartitions;
@@ -11,6 +11,13 @@ use crate::outcome::{Outcome, Refusal};
 use crate::topic::Partition;
 
 impl State {
+    /// Whether a queue with sessions reads a topic.
+    #[must_use]
+    pub fn has_sessions(&self, topic: TopicId) -> bool {
+        let mut queues = self.queues().of_topic(topic);
+        queues.any(|(_, queue)| queue.settings.get("sessions").is_some_and(|it| it == "on"))
+    }
+
     pub(super) fn prefer_leaders(&mut self, leaders: &[(TopicPartition, NodeId)]) -> Outcome {
         let asked = leaders.iter().take(PREFERRED_LEADERS_MAX);
         let done = asked.filter_map(|(id, node)| self.prefer_leader(*id, *node)).count();
@@ -44,6 +51,8 @@ impl State {
         let (first, partitions) = (new.first, &new.partitions);
         let refused = Err(Refusal::BadPlacement { partition: first });
         self.check_placement(partitions)?;
+        // The number of partitions says where the session of a key is. Before this level, it is one.
+        let is_fixed = self.level() >= FeatureLevel::FOURTEEN && self.has_sessions(new.topic);
         let topic = self.named(&new.name, new.topic)?;
         let known = usize::try_from(first.get()).unwrap_or(usize::MAX);
         if topic.partitions.len() != known {
@@ -56,7 +65,7 @@ impl State {
             return if is_done { Ok(Outcome::TopicAltered { topic: new.topic }) } else { refused };
         }
         let count = u32::try_from(known + partitions.len()).unwrap_or(u32::MAX);
-        if count > PARTITIONS_MAX {
+        if count > PARTITIONS_MAX || is_fixed {
             return refused;
         }
         topic.partitions.extend(partitions.iter().cloned().map(|mut partition| {

@@ -3080,6 +3080,11 @@ pub struct ReceiveRequest {
     /// effect below feature level 10.
     #[prost(bool, tag = "10")]
     pub key_series: bool,
+    /// For a queue with `sessions=on`: leases the first message of each of some free sessions, with the
+    /// session's state. Nobody else gets that session until the lease ends. `worker_priority` and
+    /// `key_series` have no effect then. Needs feature level 14.
+    #[prost(bool, tag = "11")]
+    pub with_state: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReceiveResponse {
@@ -3114,13 +3119,16 @@ pub struct Message {
     /// How often the message was leased, including this time and released deliveries.
     #[prost(uint32, tag = "4")]
     pub deliveries: u32,
+    /// With `with_state`: the state of the message's session, if it has one.
+    #[prost(bytes = "bytes", optional, tag = "5")]
+    pub state: ::core::option::Option<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SettleRequest {
     #[prost(string, tag = "1")]
     pub queue: ::prost::alloc::string::String,
-    /// At most 10,000, with at most 4 MiB of outputs, replies and errors. Each record counts 128 bytes
-    /// more than its content, and each header 64.
+    /// At most 10,000, with at most 4 MiB of outputs, replies, states and errors. Each record counts
+    /// 128 bytes more than its content, and each header 64.
     #[prost(message, repeated, tag = "2")]
     pub settlements: ::prost::alloc::vec::Vec<Settlement>,
 }
@@ -3136,12 +3144,18 @@ pub struct Settlement {
     /// With RETRY: a delay instead of the queue's. With EXTEND: a new length of the lease.
     #[prost(uint64, optional, tag = "4")]
     pub duration_ms: ::core::option::Option<u64>,
-    /// With DONE: records that are stored exactly once if this settlement is accepted.
+    /// With DONE and STEP: records that are stored exactly once if this settlement is accepted.
     #[prost(message, repeated, tag = "5")]
     pub outputs: ::prost::alloc::vec::Vec<Output>,
-    /// With DONE: the record for the address in the message's header `reply-to`.
+    /// With DONE and STEP: the record for the address in the message's header `reply-to`.
     #[prost(message, optional, boxed, tag = "6")]
     pub reply: ::core::option::Option<::prost::alloc::boxed::Box<Record>>,
+    /// With STEP: the new state of the session, at most 256 KiB. Absent: deletes the state.
+    #[prost(bytes = "bytes", optional, tag = "7")]
+    pub state: ::core::option::Option<::prost::bytes::Bytes>,
+    /// With STEP, for the holder of a lock: counts like `sequence` in SetSessionState.
+    #[prost(uint64, tag = "8")]
+    pub state_sequence: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Output {
@@ -3540,6 +3554,9 @@ pub enum Outcome {
     Release = 3,
     /// The worker needs more time. The lease starts again.
     Extend = 4,
+    /// Like DONE, and replaces the state of the message's session in the same write. Needs a queue with
+    /// `sessions=on`, and feature level 14.
+    Step = 5,
 }
 impl Outcome {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -3553,6 +3570,7 @@ impl Outcome {
             Self::Reject => "OUTCOME_REJECT",
             Self::Release => "OUTCOME_RELEASE",
             Self::Extend => "OUTCOME_EXTEND",
+            Self::Step => "OUTCOME_STEP",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -3563,6 +3581,7 @@ impl Outcome {
             "OUTCOME_REJECT" => Some(Self::Reject),
             "OUTCOME_RELEASE" => Some(Self::Release),
             "OUTCOME_EXTEND" => Some(Self::Extend),
+            "OUTCOME_STEP" => Some(Self::Step),
             _ => None,
         }
     }
@@ -3577,6 +3596,7 @@ pub enum AppliedOutcome {
     Reject = 3,
     Release = 4,
     Extend = 5,
+    Step = 6,
 }
 impl AppliedOutcome {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -3591,6 +3611,7 @@ impl AppliedOutcome {
             Self::Reject => "APPLIED_OUTCOME_REJECT",
             Self::Release => "APPLIED_OUTCOME_RELEASE",
             Self::Extend => "APPLIED_OUTCOME_EXTEND",
+            Self::Step => "APPLIED_OUTCOME_STEP",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -3602,6 +3623,7 @@ impl AppliedOutcome {
             "APPLIED_OUTCOME_REJECT" => Some(Self::Reject),
             "APPLIED_OUTCOME_RELEASE" => Some(Self::Release),
             "APPLIED_OUTCOME_EXTEND" => Some(Self::Extend),
+            "APPLIED_OUTCOME_STEP" => Some(Self::Step),
             _ => None,
         }
     }
@@ -5740,10 +5762,11 @@ pub struct SessionLock {
 pub struct AcceptSessionRequest {
     #[prost(string, tag = "1")]
     pub queue: ::prost::alloc::string::String,
-    /// At most 256 bytes. Absent: the free session with the oldest message.
+    /// At most 256 bytes. Absent: the free session with the oldest message of some partition.
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub key: ::core::option::Option<::prost::bytes::Bytes>,
-    /// A new random number other than 0. A repeated call with the same one returns the same lock.
+    /// A new random number other than 0. A repeated call with the same one returns the same lock,
+    /// except that without a key it may lock a session of another partition.
     #[prost(fixed64, tag = "3")]
     pub token: u64,
     /// The length of the lock, from 1 s to 12 h; 0 means the queue's `lease`.

@@ -112,7 +112,7 @@ impl Messages {
         if self.index.duplicates.as_mut().is_some_and(|ids| ids.insert(&stored)) {
             return self.end(round, offset, End::Duplicate);
         }
-        let message = self.new_message(&stored, round.now);
+        let message = self.new_message(round, &stored);
         let (stored, key) = match self.select(round, &stored) {
             Selected::Nothing => return self.end(round, offset, End::Filtered),
             Selected::Failed(error) => {
@@ -136,14 +136,14 @@ impl Messages {
     }
 
     /// Returns the first state of a record's message.
-    pub(super) fn new_message(&self, stored: &StoredRecord, now: Now) -> Message {
+    pub(super) fn new_message(&self, round: &Round<'_>, stored: &StoredRecord) -> Message {
         let millis = |name| headers::millis(&stored.record, name).filter(|millis| *millis > 0);
         let scheduled = millis(headers::DELIVER_AT).map(Timestamp::from_millis);
         let delay = millis(headers::DELAY).max(headers::postponement(&stored.record));
         let delayed = delay.map(|ms| stored.append_time.saturating_add_millis(ms));
-        let due = scheduled.max(delayed).filter(|due| *due >= now.reached);
+        let due = scheduled.max(delayed).filter(|due| *due >= round.now.reached);
         let state = due.map_or(State::Ready, |due| State::Waiting { due });
-        Message { state, key: self.policy.key(&stored.record), ..Message::default() }
+        Message { state, key: self.key_of(round, &stored.record), ..Message::default() }
     }
 
     /// Reads the priorities and sizes of the open messages, which an earlier leader had in memory.

@@ -152,7 +152,7 @@ impl Messages {
             Found::Record(it) if self.is_expired(&it, &Message::default(), round.now) => {
                 Err(End::Expired)
             }
-            Found::Record(it) => Ok(self.new_message(&it, round.now)),
+            Found::Record(it) => Ok(self.new_message(round, &it)),
         })
     }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use duramen_env::planted::{Planted, is_planted};
 
+use super::free::other_home;
 use super::messages::Messages;
 use crate::error::QueueError;
 use crate::format::{LedgerChange, Lock, Message, Session, State};
@@ -20,6 +21,10 @@ use crate::session_call::{Granted, SessionLock};
 
 /// The lease of a session's message, which the end of the lock cuts short.
 pub(super) const WITH_THE_LOCK: Duration = Duration::from_millis(u32::MAX as u64);
+
+pub(super) fn lasts_with_the_lock(message: &Message) -> bool {
+    message.state == State::Leased { lease_ms: u32::MAX }
+}
 
 /// When each lock ends, on the monotonic clock.
 #[derive(Debug, Default)]
@@ -101,7 +106,7 @@ impl Locks {
         self.start_lock(messages, round, messages.session(*self.by_token.get(&token)?))
     }
 
-    /// Returns `None` if the session is locked.
+    /// Returns `None` if the session is locked, or a worker has one of its messages for a step.
     pub(super) fn lock(
         &mut self,
         messages: &mut Messages,
@@ -110,8 +115,11 @@ impl Locks {
         token: u64,
         lease: Option<Duration>,
     ) -> Result<Option<Granted>, QueueError> {
+        if let Some(home) = other_home(round, name) {
+            return Err(QueueError::invalid("key", format!("has its session in partition {home}")));
+        }
         let key = key_hash(name);
-        if self.contains(key) {
+        if self.contains(key) || !messages.index.keys.leased(key).is_empty() {
             return Ok(None);
         }
         let is_full =
@@ -193,7 +201,7 @@ impl Messages {
         match (self.policy.has_sessions, expects_them) {
             (true, false) => Err(QueueError::invalid(
                 "queue",
-                "has sessions=on, so its workers must accept a session",
+                "has sessions=on, so its workers must accept a session, or receive with the state",
             )),
             (false, true) => Err(QueueError::invalid("queue", "needs the setting sessions=on")),
             _ => Ok(()),

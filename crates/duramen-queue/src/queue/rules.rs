@@ -196,7 +196,7 @@ impl Messages {
         first: PlainRecord,
         further: Vec<PlainRecord>,
     ) -> (StoredRecord, Option<NonZeroU64>) {
-        let message = self.new_message(&stored, round.now);
+        let message = self.new_message(round, &stored);
         let is_purged = stored.record.offset < self.purged_before && !message.is_set_aside();
         if is_purged
             || self.index.forwards(stored.record.offset)

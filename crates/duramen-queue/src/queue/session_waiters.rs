@@ -16,7 +16,6 @@ use crate::call::{DeliveryId, Reply, Take, Taken, Ticket};
 use crate::error::{QueueError, ReadError};
 use crate::format::{LedgerChange, Message, State};
 use crate::limits;
-use crate::records::Found;
 use crate::round::{Phase, Round};
 use crate::session_call::{Accept, Granted, SessionAction, SessionCall, SessionLock, SessionReply};
 
@@ -33,6 +32,9 @@ enum Wish {
     Accept(Accept),
     /// Without a `Take`, the call only watches.
     Messages(SessionLock, Option<Take>),
+    Steps(Take),
+    /// Watches for a free session with a message.
+    Free,
 }
 
 impl Wish {
@@ -41,15 +43,17 @@ impl Wish {
             Self::Accept(Accept { name: Some(_), .. }) => Err(QueueError::SessionLocked),
             Self::Accept(_) => Ok(Reply::Session(SessionReply::Granted(None))),
             Self::Messages(_, Some(_)) => Ok(Reply::Taken(Taken::default())),
-            Self::Messages(_, None) => Ok(Reply::Available(false)),
+            Self::Steps(_) => Ok(Reply::Session(SessionReply::Steps(Taken::default(), Vec::new()))),
+            Self::Messages(_, None) | Self::Free => Ok(Reply::Available(false)),
         }
     }
 
-    const fn token(&self) -> u64 {
+    const fn token(&self) -> Option<u64> {
         match self {
             Self::Accept(Accept { token, .. }) | Self::Messages(SessionLock { token, .. }, _) => {
-                *token
+                Some(*token)
             }
+            Self::Steps(_) | Self::Free => None,
         }
     }
 }
@@ -99,6 +103,18 @@ impl Sessions {
                     messages.session_names(round, since, skip)?,
                 ))));
             }
+            SessionCall::Count(since) => {
+                let count = messages.count_sessions(round, since)?;
+                return Ok(Some(Reply::Session(SessionReply::Count(count))));
+            }
+            SessionCall::Steps(take) => {
+                self.add(round, ticket, wait, Wish::Steps(take));
+                return Ok(None);
+            }
+            SessionCall::Watch(_) => {
+                self.add(round, ticket, wait, Wish::Free);
+                return Ok(None);
+            }
             SessionCall::Held(lock, action) => (lock, action),
         };
         let key = self.locks.held(round, &lock);
@@ -131,7 +147,9 @@ impl Sessions {
 
     /// Ends an earlier call of the same worker, whose reply nobody would read.
     fn add(&mut self, round: &mut Round<'_>, ticket: Ticket, wait: Duration, wish: Wish) {
-        let earlier = self.calls.extract_if(.., |it| it.wish.token() == wish.token());
+        let earlier = self
+            .calls
+            .extract_if(.., |it| wish.token().is_some() && it.wish.token() == wish.token());
         round.draft.replies.extend(earlier.map(|it| (it.ticket, it.wish.unfulfilled())));
         let since = round.now.monotonic;
         self.calls.push(SessionWaiter {
@@ -193,6 +211,13 @@ impl Sessions {
                 Wish::Messages(lock, take) => {
                     self.take_of_session(messages, round, lock, take.as_ref(), waited)
                 }
+                Wish::Steps(take) => {
+                    Ok(messages.take_steps(round, &self.locks, take, waited)?.map(Reply::Session))
+                }
+                Wish::Free => {
+                    let has_free = messages.first_free(&self.locks).is_some();
+                    Ok((has_free && messages.lease_room() > 0).then_some(Reply::Available(true)))
+                }
             };
             match reply {
                 Ok(Some(reply)) => round.reply(waiter.ticket, reply),
@@ -219,38 +244,12 @@ impl Sessions {
         if let Some(name) = &accept.name {
             return Ok(self.locks.lock(messages, round, name, accept.token, accept.lease)?);
         }
-        while *may_have_free
-            && round.has_budget(Phase::Deliver)
-            && let Some((offset, message)) = self.first_free(messages)
-            && messages.load_or_wait(round, offset)
-        {
-            if let Some(stored) = messages.deliverable(round, offset, message)? {
-                // A queue that had an order before has hashed keys of any length.
-                if messages.policy.key(&stored.record).is_none() {
-                    messages.set(round, offset, Message { key: None, ..message });
-                    messages.find_keys(round)?;
-                    continue;
-                }
-                return Ok(self.locks.lock(
-                    messages,
-                    round,
-                    &stored.record.key.unwrap_or_default(),
-                    accept.token,
-                    accept.lease,
-                )?);
-            }
+        if *may_have_free && let Some(free) = messages.next_free(round, &self.locks)? {
+            let name = free.record.key.unwrap_or_default();
+            return Ok(self.locks.lock(messages, round, &name, accept.token, accept.lease)?);
         }
         *may_have_free = false;
         Ok(None)
-    }
-
-    fn first_free(&self, messages: &Messages) -> Option<(Offset, Message)> {
-        let mut heads = messages
-            .index
-            .ready
-            .iter()
-            .filter_map(|(offset, _)| Some((offset, messages.message(offset)?)));
-        heads.find(|(_, it)| it.key.is_some_and(|key| !self.locks.contains(key)))
     }
 
     fn take_of_session(
@@ -339,28 +338,6 @@ impl Messages {
                 );
             }
         }
-    }
-
-    /// Reads the keys of the messages from before the queue had sessions. One without a key dies.
-    pub(super) fn find_keys(&mut self, round: &mut Round<'_>) -> Result<(), ReadError> {
-        while round.has_budget(Phase::Deliver)
-            && let Some(offset) = self.index.keyless.first()
-            && let Some(message) = self.message(offset)
-            && self.load_or_wait(round, offset)
-        {
-            if let Found::Record(stored) = self.record(round, offset)?
-                && let Some(key) = self.policy.key(&stored.record)
-            {
-                self.set(round, offset, Message { key: Some(key), ..message });
-            } else {
-                let error = format!(
-                    "a session needs a key, which is missing or has more than {} bytes",
-                    limits::SESSION_NAME_BYTES_MAX
-                );
-                self.reject(round, offset, message, error);
-            }
-        }
-        Ok(())
     }
 
     fn next_of_session(&self, key: NonZeroU64) -> Option<(Offset, Message)> {

@@ -7,6 +7,7 @@ use duramen_record::PlainRecord;
 use duramen_types::{FeatureLevel, Offset, TopicPartition};
 
 use super::keys::Rank;
+use super::locks::lasts_with_the_lock;
 use super::messages::Messages;
 use crate::call::{DeliveryId, Outcome, Output, Settled, Settlement, Ticket, WorkerReply};
 use crate::error::ReadError;
@@ -31,6 +32,7 @@ impl Messages {
             return Ok(Settled::LeaseLost);
         }
         let Some(message) = self.message(offset) else { return Ok(Settled::AlreadyEnded) };
+        self.plant_early_state(round, &message, &outcome);
         let is_old = id.number != message.deliveries && !is_planted(Planted::AcceptOldReceipt);
         if is_old || id.number == 0 {
             return Ok(Settled::LeaseLost);
@@ -45,9 +47,10 @@ impl Messages {
         let settled = match outcome {
             _ if self.policy.is_strict && message.is_unanswered && !is_leased => Settled::LeaseLost,
             // The lease lasts as long as the lock of its session.
-            Outcome::Extend(_) | Outcome::Resume(_) if self.policy.has_sessions && is_leased => {
+            Outcome::Extend(_) | Outcome::Resume(_) if lasts_with_the_lock(&message) => {
                 Settled::Accepted
             }
+            Outcome::Step(step) => self.apply_step(round, ticket, (id, message), *step)?,
             Outcome::Return(headers, fate) => {
                 self.give_back(round, ticket, (id, message), headers, fate)?
             }

@@ -8,7 +8,7 @@ use duramen_types::{LedgerEntry, Timestamp};
 use super::CallError;
 use super::messages::Messages;
 use crate::error::{QueueError, ReadError};
-use crate::format::{Attachment, AttachmentKind, LedgerChange};
+use crate::format::{Attachment, AttachmentKind, LedgerChange, Session};
 use crate::limits;
 use crate::records::Found;
 use crate::round::{Phase, Round};
@@ -41,31 +41,48 @@ impl Messages {
         {
             return Ok(());
         }
-        if state.is_some()
-            && session.state_at.is_none()
-            && round.open_messages - self.ledger.messages.len() >= limits::ROOM_FOR_STATES
-        {
+        self.check_room_for_state(round, key, state.as_ref())?;
+        self.store_state(round, key, session, state);
+        Ok(())
+    }
+
+    pub(super) fn check_room_for_state(
+        &self,
+        round: &Round<'_>,
+        key: NonZeroU64,
+        state: Option<&Bytes>,
+    ) -> Result<(), QueueError> {
+        let Some(state) = state else { return Ok(()) };
+        let sessions = &self.ledger.sessions;
+        let is_new = sessions.all.get(&key).is_none_or(|it| it.state_at.is_none());
+        if is_new && round.open_messages - self.ledger.messages.len() >= limits::ROOM_FOR_STATES {
             return Err(QueueError::TooManySessions);
         }
-        let (state, states) = (state.map(Attachment::State), &self.ledger.sessions.states);
-        if states.bytes >= limits::STATES_BYTES
-            && state
-                .as_ref()
-                .is_some_and(|it| it.bytes() > states.bytes_of(slot(key), AttachmentKind::State))
-        {
+        let old_bytes = sessions.states.bytes_of(slot(key), AttachmentKind::State);
+        let grows = Attachment::State(state.clone()).bytes() > old_bytes;
+        if grows && sessions.states.bytes >= limits::STATES_BYTES {
             return Err(QueueError::TooManySessions);
         }
+        Ok(())
+    }
+
+    /// Writes a session with its new state. The caller has checked the room.
+    pub(super) fn store_state(
+        &mut self,
+        round: &mut Round<'_>,
+        key: NonZeroU64,
+        mut session: Session,
+        state: Option<Bytes>,
+    ) {
         session.state_at = state.is_some().then_some(round.now.time);
         self.write(round, LedgerChange::Session(key, Box::new(session)));
         match state {
-            Some(state) => round.attach(self.id, slot(key), state),
-            None => drop(round.draft.contents.attachments.remove(&(
-                self.id,
-                slot(key),
-                AttachmentKind::State,
-            ))),
+            Some(state) => round.attach(self.id, slot(key), Attachment::State(state)),
+            None => {
+                let place = (self.id, slot(key), AttachmentKind::State);
+                round.draft.contents.attachments.remove(&place);
+            }
         }
-        Ok(())
     }
 
     /// Copies some of the states that are before a new log start. Returns whether none remains.
@@ -90,6 +107,29 @@ impl Messages {
         Ok(true)
     }
 
+    /// Counts the sessions that [`Self::session_names`] lists.
+    pub(super) fn count_sessions(
+        &mut self,
+        round: &mut Round<'_>,
+        since: Option<Timestamp>,
+    ) -> Result<usize, CallError> {
+        if since.is_some() {
+            return Ok(self.ledger.sessions.all.values().filter(|it| it.state_at >= since).count());
+        }
+        self.find_all_keys(round)?;
+        Ok(self.index.keys.heads().count())
+    }
+
+    fn find_all_keys(&mut self, round: &mut Round<'_>) -> Result<(), CallError> {
+        self.promote_due(round);
+        self.examine(round, |_, _| true)?;
+        self.find_keys(round)?;
+        if !round.has_budget(Phase::Prepare) || round.awaits_tier {
+            return Err(QueueError::Examining(round.offsets.end).into());
+        }
+        Ok(())
+    }
+
     pub(super) fn session_names(
         &mut self,
         round: &mut Round<'_>,
@@ -104,12 +144,7 @@ impl Messages {
                 .map(|it| it.name.clone())
                 .collect());
         }
-        self.promote_due(round);
-        self.examine(round, |_, _| true)?;
-        self.find_keys(round)?;
-        if !round.has_budget(Phase::Prepare) || round.awaits_tier {
-            return Err(QueueError::Examining(round.offsets.end).into());
-        }
+        self.find_all_keys(round)?;
         let mut names = Vec::new();
         for head in self.index.keys.heads().skip(skip).take(limits::LISTED_SESSIONS) {
             if !round.has_budget(Phase::Deliver) {

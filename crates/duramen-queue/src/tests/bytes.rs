@@ -215,6 +215,8 @@ fn calls_of_sessions_and_deferral_have_fixed_bytes() {
     let lock = SessionLock { name: b"k".to_vec(), token: 7 };
     let id = DeliveryId { resets: 1, offset: at(2), number: 3 };
     let take = Take { bytes_max: 3, ..request("w", 2, 0) };
+    let step = Step { state: Some("s".into()), number: 4, outputs: Vec::new(), reply: None };
+    let step = Outcome::Step(Box::new(step));
     let outcome = Outcome::Return(vec![("a".into(), Some("b".into()))], Fate::Defer);
     check(&[
         (accept(Some("k"), 7), "15 00 01016b 07 00 0000"),
@@ -223,6 +225,10 @@ fn calls_of_sessions_and_deferral_have_fixed_bytes() {
         (Call::Recall(vec![at(3)], Some(lock.clone())), "16 0103 01016b07"),
         (Call::Unschedule(at(3)), "17 03"),
         (Call::CountDeferred, "18"),
+        (Call::Session(SessionCall::Steps(take.clone())), "15 03 0177 02 03 0000 00"),
+        (Call::Session(SessionCall::Watch(ms(0))), "15 04 0000"),
+        (Call::Session(SessionCall::Count(None)), "15 05 00"),
+        (Call::Settle(vec![Settlement { id, outcome: step }]), "02 01 010203 08 010173 04 00 00"),
         (Call::Settle(vec![Settlement { id, outcome }]), "02 01 010203 07 01 0161 010162 02"),
     ]);
     check(&[

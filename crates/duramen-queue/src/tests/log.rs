@@ -25,6 +25,8 @@ pub(super) struct Log {
     pub(super) entries: BTreeMap<LedgerEntry, (Bytes, Timestamp)>,
     batches: BTreeMap<Offset, StoredBatches>,
     next_entry: u64,
+    /// The number of partitions, unless it is one.
+    pub(super) partition_count: Option<u32>,
     /// The feature level, unless it is the newest.
     pub(super) level: Option<FeatureLevel>,
     /// The size of the largest deliverable message, unless it is the usual one.
@@ -158,6 +160,10 @@ impl Routes for Log {
 impl Partition for Log {
     fn name(&self) -> (&str, PartitionId) {
         ("orders", PartitionId::new(3))
+    }
+
+    fn partition_count(&self) -> u32 {
+        self.partition_count.unwrap_or(1)
     }
 
     fn level(&self) -> FeatureLevel {

@@ -67,6 +67,7 @@ async fn run_load(world: &World, client: &Client, load: Load) {
         Load::Rights => Box::pin(rights::run(world, client)).await,
         Load::Appends => Box::pin(super::appends::run(world, client)).await,
         Load::NativeTransactions => Box::pin(super::transactions::run(world, client)).await,
+        Load::Steps => Box::pin(super::steps::run(world, client)).await,
         // Their clients start by themselves.
         Load::Records
         | Load::Kafka

@@ -47,6 +47,15 @@ pub(crate) const DEBITS: &str = "debits";
 pub(crate) const CREDITS: &str = "credits";
 pub(crate) const COPIES: &str = "copied-debits";
 
+/// The topic and the queue of [`Load::Steps`].
+pub(crate) const STEPS: &str = "steps";
+
+/// Its number of partitions.
+pub(crate) const STEP_PARTITIONS: u32 = 3;
+
+/// The topic for its outputs. It has one partition.
+pub(crate) const STEP_COUNTS: &str = "step-counts";
+
 /// The topic on which progress is measured while a node is sick.
 pub(crate) const PROBES: &str = "probes";
 
@@ -152,7 +161,7 @@ impl Plan {
             topics.extend([transfers, balances]);
         }
         if self.has(Load::ServiceBus) {
-            // Sessions need one partition.
+            // Before feature level 14, sessions need one partition.
             topics.extend(
                 [SESSION_JOBS, SESSION_RESULTS]
                     .map(|name| self.draw_topic(rng, name, 1).keeping_all()),
@@ -171,6 +180,10 @@ impl Plan {
             for (name, partitions) in [(DEBITS, 2), (CREDITS, 1), (COPIES, 2)] {
                 topics.push(self.draw_topic(rng, name, partitions).keeping_all());
             }
+        }
+        if self.has(Load::Steps) {
+            topics.push(self.draw_topic(rng, STEPS, STEP_PARTITIONS).keeping_all());
+            topics.push(self.draw_topic(rng, STEP_COUNTS, 1).keeping_all());
         }
         self.topics = topics;
     }

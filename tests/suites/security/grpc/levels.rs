@@ -20,13 +20,14 @@ async fn sessions_and_strict_leases_are_refused_below_feature_level_twelve() {
 }
 
 #[tokio::test]
-async fn conditional_appends_and_transactions_are_refused_below_feature_level_fourteen() {
+async fn conditional_appends_transactions_and_steps_are_refused_below_feature_level_fourteen() {
     let node = GrpcNode::on(Node::at_level(Mode::Enforce, FeatureLevel::THIRTEEN).await).await;
     let init = message!(InitTransactionsRequest: transactional_id = "bank");
     let results = [
         node.admin.call::<()>("Log/Append", append(record(1))).await,
         node.admin.call("Transaction/InitTransactions", init).await,
         node.admin.call("Transaction/AddRecords", add_records(record(1))).await,
+        node.admin.call("Queue/Receive", ReceiveRequest { with_state: true, ..receive() }).await,
     ];
     for result in results {
         let error = typed(&result.unwrap_err());

@@ -131,3 +131,14 @@ fn reset_setting_does_not_fall_back_on_its_label() {
     apply(&mut log, Command::AlterQueue(change("auto.delete=on")));
     assert_eq!(queue(&log).lifetime().auto_delete, Some(Usage::New));
 }
+
+#[test]
+fn topic_of_a_queue_with_sessions_gets_no_partitions_from_level_fourteen() {
+    for (level, count) in [(FeatureLevel::THIRTEEN, 4), (FeatureLevel::FOURTEEN, 2)] {
+        let mut log = with_queue(level, "sessions=on");
+        let NewTopic { name, id: topic, partitions, .. } = new_topic("jobs", 1, &[1]);
+        let first = PartitionId::new(2);
+        log.apply(Command::AddPartitions(crate::NewPartitions { name, topic, first, partitions }));
+        assert_eq!(log.state.topic("jobs").unwrap().partitions.len(), count);
+    }
+}

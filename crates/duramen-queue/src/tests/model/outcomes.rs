@@ -45,6 +45,7 @@ impl Model {
                 self.take_back_later(offset);
             }
             Outcome::Extend(length) => self.extend(offset, *length),
+            Outcome::Step(_) => unreachable!("the model draws no steps"),
             Outcome::Resume(length) => self.extend(offset, Some(*length)),
             Outcome::Return(changes, fate) => {
                 let headers = &mut self.message(offset).stored.record.headers;
@@ -77,6 +78,7 @@ impl Model {
             Outcome::Retry { .. }
             | Outcome::Reject { .. }
             | Outcome::Release
+            | Outcome::Step(_)
             | Outcome::Extend(_) => false,
         };
         if is_possible && !self.rules.has_sessions() {
@@ -312,8 +314,10 @@ fn looks_repeated(message: &Message, outcome: &Answer) -> bool {
         Outcome::Reject { .. } | Outcome::Return(_, Fate::Reject(_)) => message.is_dead(),
         Outcome::Return(_, Fate::Defer) => message.is_deferred,
         Outcome::Release => message.state == State::Ready,
-        Outcome::Done { .. } | Outcome::DoneInTurn | Outcome::Extend(_) | Outcome::Resume(_) => {
-            false
-        }
+        Outcome::Done { .. }
+        | Outcome::Step(_)
+        | Outcome::DoneInTurn
+        | Outcome::Extend(_)
+        | Outcome::Resume(_) => false,
     }
 }
