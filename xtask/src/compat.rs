@@ -19,6 +19,7 @@ variable DURAMEN names the program to test; without it, an optimized one is buil
               needs kcat, curl, openssl, and grpcurl or Go; the console needs Chromium and npm
   python-sdk  installs the Python SDK, kills processes while its examples run, and runs it
               under uWSGI, Gunicorn, gevent and eventlet
+  workflows   the Python SDK's outbox and inbox, while processes are killed; needs PostgreSQL
   java        Kafka's own client; needs Maven
   spring      Spring AMQP; needs Maven
   rabbitmq    the tests of amqp091-go and kombu, and Celery 5.6; needs Go, unshare and ip
@@ -48,7 +49,7 @@ variable DURAMEN names the program to test; without it, an optimized one is buil
               needs root on Debian, helm or micromamba, and a static program";
 
 /// The suites that run by default.
-pub(crate) const ALL: &str = "python,python-sdk,java,spring,rabbitmq,clouds,go,node,generated,pubsub-node,sqs-azure,servicebus-samples,servicebus-node,servicebus-java,servicebus-go,tools,frameworks,changelog,rdkafka,librdkafka";
+pub(crate) const ALL: &str = "python,python-sdk,workflows,java,spring,rabbitmq,clouds,go,node,generated,pubsub-node,sqs-azure,servicebus-samples,servicebus-node,servicebus-java,servicebus-go,tools,frameworks,changelog,rdkafka,librdkafka";
 
 const LAST_RELEASE: &str = "9ec187b5";
 const RELEASE_2: &str = "c73e512";
@@ -67,7 +68,7 @@ pub(crate) fn run(root: &Path, arguments: &[String]) -> bool {
     for (name, (mut install, mut test)) in suites {
         say(&format!("==> {name}"));
         test.args(arguments.iter().skip(1)).env("DURAMEN", &program);
-        if matches!(name, "python" | "python-sdk" | "sick") {
+        if matches!(name, "python" | "python-sdk" | "workflows" | "sick") {
             let mut extension = cargo_command(root);
             extension.args(["build", "--locked", "--quiet", "--package", "duramen-python"]);
             install.push(extension);
@@ -138,7 +139,7 @@ fn suite(root: &Path, name: &str) -> Option<(Vec<Command>, Command)> {
             let (install, mut test) = with_sdk(
                 "-m pytest -q -rsfE --ignore=tools --ignore=deploy --ignore=frameworks --ignore=changelog",
             );
-            test.args(["--ignore=python-sdk", "--ignore=stubs"]);
+            test.args(["--ignore=python-sdk", "--ignore=stubs", "--ignore=workflows"]);
             (install, test)
         }
         "sick" => with_sdk("-m sick.run"),
@@ -146,6 +147,7 @@ fn suite(root: &Path, name: &str) -> Option<(Vec<Command>, Command)> {
         // This release has no Service Bus, which the other tests need.
         "upgrade-2" => upgrade(RELEASE_2, "mixed_until_the_upgrade or queues_of_each_protocol"),
         "python-sdk" => with_sdk("-m pytest -q -s --confcutdir=. python-sdk"),
+        "workflows" => with_sdk("-m pytest -q --confcutdir=. workflows"),
         "changelog" => python("-m pytest -q -s changelog"),
         "frameworks" => python("-m pytest -q --confcutdir=. frameworks"),
         "generated" => python("-m pytest -q --confcutdir=. stubs"),
