@@ -189,13 +189,16 @@ def test_each_wait_of_a_producer_has_a_timeout(doomed):
 @pytest.mark.parametrize("api", ["blocking", "asyncio"])
 def test_one_ctrl_c_ends_a_producer_during_an_outage(doomed, api):
     script = f"""if True:
-        import asyncio, duramen, duramen.aio, signal
+        import asyncio, duramen, duramen.aio, signal, time
         signal.signal(signal.SIGINT, signal.default_int_handler)
         def blocking():
             with duramen.connect().producer("t") as producer:
                 input("open\\n")
                 producer.send("x")
-                input("sent\\n")
+                print("sent", flush=True)
+                # Python misses a signal that comes just before a call that blocks for good, such as `input`.
+                while True:
+                    time.sleep(0.05)
         async def main():
             async with (await duramen.aio.connect()).producer("t") as producer:
                 input("open\\n")
