@@ -40,7 +40,7 @@ class OutboxCases:
 
     def test_committed_messages_arrive_as_from_a_producer(self, client, database, topic):
         time = datetime(2031, 2, 3, 4, 5, 6, 789_000, UTC)
-        headers = [("traceparent", "00-é\0"), ("twice", b"\xff\0"), ("twice", None), ("", "")]
+        headers = [("traceparent", "00-é\0"), ("twice", b"\xff\0"), ("twice", None), ("", ""), ("duramen-conversation", "c")]
         options = {"key": b"\0\xff", "headers": headers, "partition": 0, "timestamp": time, "delay": 2, "deliver_at": time, "ttl": 60, "message_id": "m"}
         outbox = Outbox(database)
         with closing(connect(database)) as connection:
@@ -63,8 +63,8 @@ class OutboxCases:
         table = duramen._outbox_table.OutboxTable
         claim = table.claim
         monkeypatch.setattr(table, "claim", lambda self, batch, ids: sizes.append(len(ids)) or claim(self, batch, ids))
-        monkeypatch.setattr(duramen._outbox_sender, "_BATCH_BYTES", 10_000)
-        written = [*map(str, range(500)), "a" * 6000, "b" * 6000, "c" * 20_000]
+        monkeypatch.setattr(duramen._outbox_sender, "_BATCH_BYTES", 100_000)
+        written = [*map(str, range(500)), "a" * 90_000, "b" * 60_000, "c" * 200_000]
         write(database, topic, *written, key="ada")
         drain(client, database)
         assert sizes == [500, 1, 1, 1] and values(client, topic) == written

@@ -3,6 +3,7 @@
 mod admin;
 mod call;
 mod held;
+pub(crate) mod lineage;
 pub(crate) mod message;
 mod options;
 mod request;
@@ -49,7 +50,7 @@ pub use worker::Worker;
 /// ```
 #[derive(Clone, Debug)]
 pub struct Queue {
-    cluster: Arc<Cluster>,
+    pub(crate) cluster: Arc<Cluster>,
     name: Arc<str>,
     /// The default name of the worker in [`receive`](Self::receive).
     worker: Arc<str>,

@@ -171,8 +171,18 @@ impl Round<'_> {
         self.draft.contents.outputs.entry(destination).or_default().push(output);
     }
 
-    pub(crate) fn output_to_topic(&mut self, topic: Destination, record: PlainRecord) {
+    /// Sends the copy of a record of this partition.
+    pub(crate) fn output_to_topic(&mut self, topic: Destination, mut record: PlainRecord) {
+        self.name_cause(record.offset, &mut record);
         self.output(topic.partition_for(&record, self.partition.name().1), record);
+    }
+
+    /// Lets a copy in a conversation name its original.
+    pub(crate) fn name_cause(&self, original: Offset, copy: &mut PlainRecord) {
+        if copy.header(crate::headers::CONVERSATION).is_some() {
+            let (topic, partition) = self.partition.name();
+            copy.set_header(crate::headers::CAUSE, format!("{topic}/{partition}/{original}"));
+        }
     }
 
     pub(crate) fn reply(&mut self, ticket: Ticket, reply: Reply) {

@@ -9,6 +9,7 @@ use duramen_proto::v1::{self, MessageId, Outcome};
 use duramen_types::{Offset, PartitionId, Timestamp};
 use tokio::time::Instant;
 
+use super::lineage::{self, Lineage};
 use crate::{ClientError, ConsumerRecord, ProducerRecord, RecordHeader, limits};
 
 /// A leased message. Dereferences to its record.
@@ -45,8 +46,10 @@ impl Message {
         let lease_end = lease.start + lease.length;
         let mut messages = Vec::with_capacity(response.messages.len());
         for message in response.messages {
+            let record = lease.place.record(message.record)?;
+            let lineage = Lineage::of(&record).map(Arc::new);
             messages.push(Self {
-                record: lease.place.record(message.record)?,
+                record,
                 attempt: message.attempt,
                 deliveries: message.deliveries,
                 lease_end,
@@ -54,6 +57,7 @@ impl Message {
                     lease: Arc::clone(&lease),
                     bytes: message.receipt,
                     state: message.state,
+                    lineage,
                 },
             });
         }
@@ -76,7 +80,7 @@ impl Message {
     /// Returns the value of the last header with this key.
     #[must_use]
     pub fn header(&self, key: &str) -> Option<&Bytes> {
-        self.headers.iter().rfind(|header| header.key == key)?.value.as_ref()
+        lineage::header(&self.record, key)
     }
 
     /// Returns the settlement with this outcome.
@@ -121,11 +125,15 @@ pub struct Receipt {
     pub(super) bytes: Bytes,
     /// It is here because programs may create a [`Message`], which therefore cannot get new fields.
     state: Option<Bytes>,
+    lineage: Option<Arc<Lineage>>,
 }
 
 impl Receipt {
     /// Returns the settlement with this outcome.
-    pub fn settled(self, settled: Settled) -> Settlement {
+    pub fn settled(self, mut settled: Settled) -> Settlement {
+        if let Some(lineage) = &self.lineage {
+            settled = settled.following(lineage);
+        }
         Settlement { lease: self.lease, wire: v1::Settlement { receipt: self.bytes, ..settled.0 } }
     }
 }
@@ -133,7 +141,7 @@ impl Receipt {
 /// The outcome of an attempt to process a message.
 #[derive(Clone, Debug)]
 #[must_use]
-pub struct Settled(v1::Settlement);
+pub struct Settled(pub(crate) v1::Settlement);
 
 impl Settled {
     fn new(outcome: Outcome, duration: Option<Duration>, mut error: String) -> Self {
@@ -144,6 +152,11 @@ impl Settled {
 
     pub(super) fn extend(length: Option<Duration>) -> Self {
         Self::new(Outcome::Extend, length, String::new())
+    }
+
+    pub(crate) fn following(mut self, lineage: &Lineage) -> Self {
+        lineage.pass_to(&mut self.0);
+        self
     }
 
     /// The message is finished.
@@ -204,7 +217,12 @@ pub struct Settlement {
 
 impl Settlement {
     pub(super) fn receipt(&self) -> Receipt {
-        Receipt { lease: Arc::clone(&self.lease), bytes: self.wire.receipt.clone(), state: None }
+        Receipt {
+            lease: Arc::clone(&self.lease),
+            bytes: self.wire.receipt.clone(),
+            state: None,
+            lineage: None,
+        }
     }
 
     pub(super) fn is_extension(&self) -> bool {

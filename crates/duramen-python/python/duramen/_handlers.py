@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from ._attempt import check_hanging, describe, fail, fail_if_caused_by_message, finish
 from ._common import log
+from ._lineage import handled
 from ._native import Attempt, Message, Outcome, Worker
 from ._wait import wait
 
@@ -81,8 +82,10 @@ class HandlerThreads:
                 return
 
     def _call(self, attempt: Attempt) -> None:
+        message = attempt.message()
+        before = handled.set(message)
         try:
-            outcome = self._handler(attempt.message())
+            outcome = self._handler(message)
         except _ordinary_errors() as error:
             fail(attempt, error)
         except BaseException as error:
@@ -90,6 +93,8 @@ class HandlerThreads:
             raise
         else:
             finish(attempt, outcome)
+        finally:
+            handled.reset(before)
 
 
 def _ordinary_errors() -> tuple[type[BaseException], ...]:

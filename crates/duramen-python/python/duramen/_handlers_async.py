@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 
 from ._attempt import check_hanging, describe, fail, fail_if_caused_by_message, finish
 from ._common import log
+from ._lineage import handled
 from ._native import Attempt, Message, Outcome, Worker
 from ._wait_async import wait
 
@@ -88,8 +89,11 @@ class HandlerTasks:
                 return
 
     async def _call(self, attempt: Attempt, task: asyncio.Task[object]) -> None:
+        message = attempt.message()
+        # The task runs only handlers, so the next one replaces this value.
+        handled.set(message)
         try:
-            pending = self._handler(attempt.message())
+            pending = self._handler(message)
             is_async = inspect.isawaitable(pending)
             outcome = await pending if is_async else None
         except (Exception, BaseExceptionGroup) as error:

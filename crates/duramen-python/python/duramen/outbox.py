@@ -1,5 +1,6 @@
 """Sends messages as a part of a transaction of PostgreSQL or SQLite."""
 
+import secrets
 from datetime import datetime
 from typing import TypedDict, Unpack
 
@@ -7,7 +8,8 @@ from . import _outbox_schema
 from ._blocking import Client
 from ._common import Data, Headers, Seconds
 from ._database import AsyncConnection, Connection, Database, Location, checked_seconds, checked_table
-from ._native import Output
+from ._lineage import following, handled
+from ._native import Output, Record
 from ._outbox_relay import Relay
 from ._outbox_rows import to_columns
 
@@ -38,16 +40,19 @@ class Outbox:
         if create:
             self._database.create(table, _outbox_schema.statements(table, self._database.is_postgres))
 
-    def send(self, connection: Connection, topic: str, value: Data | None, **options: Unpack[_Options]) -> None:
+    def send(self, connection: Connection, topic: str, value: Data | None, *, cause: Record | None = None, **options: Unpack[_Options]) -> None:
         """Writes a message in the connection's transaction, with the options of `Producer.send`.
 
+        It joins the conversation of `cause`, by default the message whose handler is running.
         In PostgreSQL, it waits for other open transactions that have written the same topic and key.
         """
-        self._database.execute_in(connection, self._insert, to_columns(Output(topic, value, **options)))
+        self._database.execute_in(connection, self._insert, _columns(cause, Output(topic, value, **options)))
 
-    async def send_async(self, connection: AsyncConnection, topic: str, value: Data | None, **options: Unpack[_Options]) -> None:
+    async def send_async(
+        self, connection: AsyncConnection, topic: str, value: Data | None, *, cause: Record | None = None, **options: Unpack[_Options]
+    ) -> None:
         """Like `send`, for a `psycopg.AsyncConnection`."""
-        await self._database.execute_in_async(connection, self._insert, to_columns(Output(topic, value, **options)))
+        await self._database.execute_in_async(connection, self._insert, _columns(cause, Output(topic, value, **options)))
 
     def relay(self, client: Client, *, poll_interval: Seconds = 0.1, retry_interval: Seconds = 5, lease: Seconds = 10) -> Relay:
         """Returns a relay; call its `run`.
@@ -64,3 +69,8 @@ class Outbox:
             retry_interval=checked_seconds("retry_interval", retry_interval),
             lease=checked_seconds("lease", lease),
         )
+
+
+def _columns(cause: Record | None, message: Output) -> list[object]:
+    conversation = message.key or secrets.token_hex(16).encode()
+    return to_columns(following(cause or handled.get(), message, conversation))

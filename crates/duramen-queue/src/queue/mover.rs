@@ -356,7 +356,10 @@ pub(super) fn pass_on(messages: &mut Messages, round: &mut Round<'_>, all: Vec<P
     for Passed { offset, outputs, has_route } in all {
         if messages.message(offset).is_some_and(|it| matches!(it.state, State::Dead { .. })) {
             messages.end(round, offset, if has_route { End::Moved } else { End::Dropped });
-            outputs.into_iter().for_each(|it| round.output(it.destination, it.record));
+            for mut output in outputs {
+                round.name_cause(offset, &mut output.record);
+                round.output(output.destination, output.record);
+            }
         }
     }
     true

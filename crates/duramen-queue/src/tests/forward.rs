@@ -20,6 +20,21 @@ fn forwarding_follows_filter_duplicates_and_schedule_across_leaders() {
 }
 
 #[test]
+fn forwards_and_dead_letters_of_a_conversation_name_their_originals() {
+    let records = [
+        "alone",
+        "duramen-conversation=7 duramen-cause=earlier",
+        "duramen-conversation=7 duramen-hops=4",
+    ];
+    let mut queue = Harness::new("forward=out; dead.letters=out", &records);
+    queue.advance(100);
+    queue.send_all();
+    let causes = queue.out.records.iter().map(|it| headers::text(it, "duramen-cause"));
+    let places: Vec<_> = causes.map(|it| Some(it?.split_once('/')?.1)).collect();
+    assert_eq!(places, [None, Some("3/1"), Some("3/2")]);
+}
+
+#[test]
 fn earlier_messages_stay_for_workers_until_a_reset() {
     let mut queue = Harness::new("order=key", &["key=a old"]);
     queue.define(FIRST, "order=key; forward=out");
