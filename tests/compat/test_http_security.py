@@ -51,6 +51,7 @@ TABLE = [
     (f"GET {QUEUE}/messages", "read queue"),
     (f"GET {QUEUE}/messages/{{topic}}/{{partition}}/{{offset}}", "read queue"),
     (f"GET {QUEUE}/explain", "read queue"),
+    (f"GET {QUEUE}/sessions?key=k", "read queue", None, "INVALID_REQUEST"),
     (f"POST {QUEUE}/redrive", "alter queue"),
     (f"POST {QUEUE}/drop", "alter queue"),
     (f"DELETE {QUEUE}/job", "alter queue"),

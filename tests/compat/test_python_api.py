@@ -77,6 +77,7 @@ RENAMED = {
     "Queue.accept_session": "Client.session(key",
     "Queue.next_session": "Client.session",
     "Queue.sessions": "Admin.list_sessions",
+    "Queue.sessions_with_state": "Admin.list_sessions(with_state",
     "Queue.with_state": "Client.worker(with_state",
     "Queue.work": "Client.worker",
     "WorkOptions.worker": "Client.worker(name",

@@ -8,6 +8,7 @@ pub(super) mod message;
 pub(super) mod peek;
 mod remove;
 mod request;
+mod sessions;
 mod work;
 
 use clap::{Args, Subcommand};
@@ -98,6 +99,11 @@ Examples:
   duramen queue explain billing                  the next message of each partition
   duramen queue explain billing orders/0/42      one message and its deliveries";
 
+const SESSIONS: &str = "\
+Examples:
+  duramen queue sessions checkout                the keys that have a state
+  duramen queue sessions checkout order-17       one state, and the pending timeouts of a saga";
+
 /// Queues.
 #[derive(Debug, Subcommand)]
 pub enum QueueCommand {
@@ -137,6 +143,9 @@ pub enum QueueCommand {
     /// Show why a message is not delivered, or why a queue makes no progress
     #[command(after_help = EXPLAIN)]
     Explain(explain::ExplainArgs),
+    /// Show the states of sessions and sagas without locking them
+    #[command(after_help = SESSIONS)]
+    Sessions(sessions::SessionsArgs),
 }
 
 /// Options of all commands for one queue.
@@ -190,5 +199,6 @@ pub(crate) async fn run(command: QueueCommand, context: Context) -> Result<(), C
         QueueCommand::Reset(args) => remove::reset(&args, &context).await,
         QueueCommand::Cancel(args) => remove::cancel(args, &context).await,
         QueueCommand::Explain(args) => explain::run(args, &context).await,
+        QueueCommand::Sessions(args) => sessions::run(args, &context).await,
     }
 }

@@ -79,6 +79,7 @@ const REQUESTS: &[Request] = &[
     },
     Request { run: plain::<v1::AcceptSessionRequest>, seed: || vec![10, 1, b'q', 18, 1, b'k'] },
     Request { run: plain::<v1::ListSessionsRequest>, seed: || vec![10, 1, b'q', 16, 1, 24, 1] },
+    Request { run: plain::<v1::PeekSessionRequest>, seed: || vec![10, 1, b'q', 18, 1, b'k'] },
     Request { run: plain::<v1::RenewSessionRequest>, seed: session_lock },
     Request { run: plain::<v1::ReleaseSessionRequest>, seed: session_lock },
     Request { run: plain::<v1::GetSessionStateRequest>, seed: session_lock },

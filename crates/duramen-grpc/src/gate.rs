@@ -69,6 +69,7 @@ impl Kind {
             | "/duramen.v1.SessionService/ReceiveFromSession"
             | "/duramen.v1.SessionService/GetSessionState"
             | "/duramen.v1.SessionService/ListSessions"
+            | "/duramen.v1.SessionService/PeekSession"
             | "/duramen.v1.QueueService/Peek" => Self::Reading,
             "/duramen.v1.GroupService/FindCoordinator"
             | "/duramen.v1.GroupService/Member"

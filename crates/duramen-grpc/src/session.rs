@@ -223,6 +223,22 @@ impl SessionService for SessionApi {
         answered(stored.map(|it| v1::SetSessionStateResponse { lock_lost: it.is_none() }))
     }
 
+    async fn peek_session(
+        &self,
+        request: Request<v1::PeekSessionRequest>,
+    ) -> Reply<v1::PeekSessionResponse> {
+        let (session, request) = split(request);
+        let meter = session.reads();
+        let answer = async {
+            meter.check()?;
+            let queues = self.broker.queues();
+            let state = queues.peek_session(&session, &request.queue, &request.key).await?;
+            let found = v1::PeekSessionResponse { state };
+            meter.admit(size(meter, &found)).await.map(|()| found)
+        };
+        answered(answer.await)
+    }
+
     async fn list_sessions(
         &self,
         request: Request<v1::ListSessionsRequest>,

@@ -30,6 +30,7 @@ export type Replacement = Schemas["ReplacementJson"];
 export type Replica = Schemas["ReplicaRow"];
 export type Schema = Schemas["SchemaJson"];
 export type Session = Schemas["Session"];
+export type SessionState = Schemas["SessionStateJson"];
 export type ResetTarget = Schemas["InputTarget"];
 export type Setting = Schemas["ConfigJson"];
 export type State = Schemas["State"];
@@ -93,6 +94,7 @@ export type Noun =
   | "connections"
   | "exchanges"
   | "schemas"
+  | "sessions"
   | "transactions"
   | "groups"
   | "messages"
@@ -100,5 +102,7 @@ export type Noun =
   | "queues"
   | "topics"
   | "users";
-export type ListRoute<N extends Noun> = N extends "bindings" | "messages" ? `/v1/queues/{}/${N}` : `/v1/${N}`;
+export type ListRoute<N extends Noun> = N extends "bindings" | "messages" | "sessions"
+  ? `/v1/queues/{}/${N}`
+  : `/v1/${N}`;
 export type RowOf<N extends Noun> = Answer<"GET", ListRoute<N>> extends Record<N, (infer Row)[]> ? Row : never;

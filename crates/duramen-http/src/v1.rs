@@ -161,6 +161,7 @@ fn routes() -> Vec<Route> {
         route("GET /v1/queues/{queue}/messages", queues::messages::peek, "Shows messages without leasing them"),
         route("GET /v1/queues/{queue}/messages/{topic}/{partition}/{offset}", queues::messages::one, "Shows a whole message"),
         route("GET /v1/queues/{queue}/explain", queues::messages::explain, "Says why a message is not delivered"),
+        route("GET /v1/queues/{queue}/sessions", queues::sessions::list, "Shows the states of sessions and sagas"),
         route("POST /v1/queues/{queue}/redrive", queues::jobs::redrive, "Starts to deliver dead letters again"),
         route("POST /v1/queues/{queue}/drop", queues::jobs::drop, "Starts to remove dead letters"),
         route("DELETE /v1/queues/{queue}/job", queues::jobs::stop, "Stops a redrive or a drop"),

@@ -221,10 +221,22 @@ impl Admin {
         self.0.call(|client| async move { client.queue(&name).alter(change).await.map(|_| NONE) })
     }
 
-    /// Returns the keys of the sessions with messages.
-    fn list_sessions(&self, name: String) -> PyResult<Call> {
+    /// Returns the keys of the sessions with messages, or else of those with a state.
+    #[pyo3(signature = (name, *, with_state = false))]
+    fn list_sessions(&self, name: String, with_state: bool) -> PyResult<Call> {
         self.0.call(|client| async move {
-            Ok(Vec::from_iter(client.queue(&name).sessions().await?.into_iter().map(Vec::from)))
+            let queue = client.queue(&name);
+            let keys =
+                if with_state { queue.sessions_with_state().await } else { queue.sessions().await };
+            Ok(Vec::from_iter(keys?.into_iter().map(Vec::from)))
+        })
+    }
+
+    /// Returns the state of a session without locking it.
+    fn session_state(&self, name: String, key: &Any<'_>) -> PyResult<Call> {
+        let key: duramen_client::Bytes = read("key", key)?;
+        self.0.call(|client| async move {
+            Ok(client.queue(&name).session_state(key).await?.map(Vec::from))
         })
     }
 

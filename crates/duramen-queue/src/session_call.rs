@@ -32,6 +32,8 @@ pub enum SessionCall {
     Watch(Duration),
     /// Counts the sessions that [`Self::List`] lists for this time. Returns [`SessionReply::Count`].
     Count(Option<Timestamp>),
+    /// Returns the [`SessionReply::State`] of a key, whoever holds it.
+    Peek(Vec<u8>),
 }
 
 /// The result of a worker's step. `D` identifies the destination of an output.
@@ -141,6 +143,7 @@ impl SessionCall {
                 at_most("worker", take.worker.len(), limits::WORKER_NAME_BYTES_MAX, "bytes")?;
                 check_lease(take.lease)
             }
+            Self::Peek(name) => check_name(name),
             Self::List { .. } | Self::Watch(_) | Self::Count(_) => Ok(()),
         }
     }

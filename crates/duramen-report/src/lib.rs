@@ -7,6 +7,7 @@ pub mod doctor;
 pub mod escape;
 pub mod numbers;
 pub mod objects;
+pub mod session;
 pub mod shell;
 pub mod tier;
 

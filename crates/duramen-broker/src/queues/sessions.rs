@@ -163,6 +163,26 @@ impl Queues {
         Ok(Vec::new())
     }
 
+    /// Returns the state of a session without locking it.
+    ///
+    /// # Errors
+    /// If the queue has no sessions, or the cluster is below feature level 14.
+    #[boxed]
+    pub async fn peek_session(
+        &self,
+        session: &Session,
+        queue: &str,
+        key: &[u8],
+    ) -> Result<Option<Bytes>, BrokerError> {
+        let open = self.open_queue(session, Operation::Read, queue).await?;
+        open.check_steps()?;
+        let call = Call::Session(SessionCall::Peek(key.to_vec()));
+        match open.call_examined(&open.home(key)?, call).await? {
+            Reply::Session(SessionReply::State(state)) => Ok(state),
+            _ => Err(BrokerError::UnexpectedAnswer),
+        }
+    }
+
     /// Returns the calls of a session's holder.
     #[must_use]
     pub const fn held<'a>(

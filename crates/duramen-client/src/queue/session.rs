@@ -41,12 +41,30 @@ impl Queue {
     /// Returns the sorted keys of the sessions with messages. A long list may miss a key while other
     /// sessions end.
     pub async fn sessions(&self) -> Result<Vec<Bytes>, ClientError> {
+        self.list_sessions(None).await
+    }
+
+    /// Like [`sessions`](Self::sessions), but returns the keys with a state.
+    pub async fn sessions_with_state(&self) -> Result<Vec<Bytes>, ClientError> {
+        self.list_sessions(Some(0)).await
+    }
+
+    /// Returns the state of a session without locking it. Needs feature level 14.
+    pub async fn session_state(&self, key: impl Into<Bytes>) -> Result<Option<Bytes>, ClientError> {
+        let request = v1::PeekSessionRequest { queue: self.name.to_string(), key: key.into() };
+        let call = |node: Arc<Node>| {
+            let request = request.clone();
+            Box::pin(async move { node.sessions().peek_session(request).await })
+        };
+        Ok(self.cluster.call_any("read the state of the session", call).await?.state)
+    }
+
+    async fn list_sessions(&self, state_since: Option<i64>) -> Result<Vec<Bytes>, ClientError> {
         let (mut keys, mut skip) = (BTreeSet::new(), 0_usize);
         loop {
             let call = |node: Arc<Node>| {
                 let queue = self.name.to_string();
-                let request =
-                    v1::ListSessionsRequest { queue, state_since: None, skip: saturate(skip) };
+                let request = v1::ListSessionsRequest { queue, state_since, skip: saturate(skip) };
                 Box::pin(async move { node.sessions().list_sessions(request).await })
             };
             let page = self.cluster.call_any("list the sessions", call).await?.keys;

@@ -32,6 +32,7 @@ import {
 import { addBindings } from "./exchanges.js";
 import { deleteQueue, purgeQueue } from "./queue-changes.js";
 import { drawRecord, keyOf, valuePreview } from "./record.js";
+import { addSessions } from "./sessions.js";
 
 /** @typedef {import("../page.js").Page} Page */
 /** @typedef {import("../types").Queue} Queue */
@@ -80,14 +81,17 @@ export async function show(page, name, chosen) {
   const queue = await page.getFirst(path);
   const tab = chosen ?? (total(queue, "dead") ? "dead" : "partitions");
   page.live(() => page.get(path), drawCounts, 2000);
+  const hasSessions = queue.settings.some((it) => it.name === "sessions" && it.value === "on");
   const all = [
     ["partitions", "Partitions"],
     ...Object.entries(STATES).map(([state, [title]]) => [state, title]),
+    ...(hasSessions ? [["sessions", "Sessions"]] : []),
     ["bindings", "Bindings"],
     ["settings", "Settings"],
   ];
   page.add(tabs(all.map(([key, title]) => [title, route(["queues", name, key]), key === tab])));
   if (Object.hasOwn(STATES, tab)) return addMessages(page, name, tab);
+  if (tab === "sessions") return addSessions(page, name);
   if (tab === "bindings") return addBindings(page, "queues", name);
   const declared = Object.entries(queue.arguments);
   if (tab === "settings")

@@ -3,6 +3,7 @@
 pub(super) mod change;
 pub(super) mod jobs;
 pub(super) mod messages;
+pub(super) mod sessions;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -5883,6 +5883,18 @@ pub struct ListSessionsResponse {
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub keys: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeekSessionRequest {
+    #[prost(string, tag = "1")]
+    pub queue: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub key: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeekSessionResponse {
+    #[prost(bytes = "bytes", optional, tag = "1")]
+    pub state: ::core::option::Option<::prost::bytes::Bytes>,
+}
 /// Generated client implementations.
 pub mod session_service_client {
     #![allow(
@@ -6138,6 +6150,31 @@ pub mod session_service_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.SessionService", "ListSessions"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Returns a state without a lock, so it may change at any time. Needs feature level 14.
+        pub async fn peek_session(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PeekSessionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PeekSessionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::AnyCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.SessionService/PeekSession",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.SessionService", "PeekSession"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }

@@ -5259,6 +5259,14 @@ pub mod session_service_server {
             tonic::Response<crate::v1::ListSessionsResponse>,
             tonic::Status,
         >;
+        /// Returns a state without a lock, so it may change at any time. Needs feature level 14.
+        async fn peek_session(
+            &self,
+            request: tonic::Request<crate::v1::PeekSessionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<crate::v1::PeekSessionResponse>,
+            tonic::Status,
+        >;
     }
     #[derive(Debug)]
     pub struct SessionServiceServer<T> {
@@ -5640,6 +5648,51 @@ pub mod session_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListSessionsSvc(inner);
+                        let codec = crate::unary::AnyCodec;
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(crate::unary::handler(method), req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.SessionService/PeekSession" => {
+                    #[allow(non_camel_case_types)]
+                    struct PeekSessionSvc<T: SessionService>(pub Arc<T>);
+                    impl<
+                        T: SessionService,
+                    > tonic::server::UnaryService<crate::v1::PeekSessionRequest>
+                    for PeekSessionSvc<T> {
+                        type Response = crate::v1::PeekSessionResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<crate::v1::PeekSessionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as SessionService>::peek_session(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PeekSessionSvc(inner);
                         let codec = crate::unary::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -267,6 +267,7 @@ class Admin(Handle[_native.Admin]):
     describe_queue = method(_native.Admin.describe_queue)
     alter_queue = method(_native.Admin.alter_queue)
     list_sessions = method(_native.Admin.list_sessions)
+    session_state = method(_native.Admin.session_state)
     peek_queue = method(_native.Admin.peek_queue)
     list_dead_letters = method(_native.Admin.list_dead_letters)
     explain_queue = method(_native.Admin.explain_queue)

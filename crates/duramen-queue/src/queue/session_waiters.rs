@@ -107,6 +107,10 @@ impl Sessions {
                 let count = messages.count_sessions(round, since)?;
                 return Ok(Some(Reply::Session(SessionReply::Count(count))));
             }
+            SessionCall::Peek(name) => {
+                let state = messages.state(round, crate::policy::key_hash(&name))?;
+                return Ok(Some(Reply::Session(SessionReply::State(state))));
+            }
             SessionCall::Steps(take) => {
                 self.add(round, ticket, wait, Wish::Steps(take));
                 return Ok(None);

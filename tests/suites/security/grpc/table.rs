@@ -325,6 +325,7 @@ fn sessions() -> Vec<Row> {
             &[(Read, CARTS)],
             message!(ListSessionsRequest: queue = "carts"),
         ),
+        row("Session/PeekSession", &[(Read, CARTS)], message!(PeekSessionRequest: queue = "carts")),
     ]
 }
 
