@@ -30,7 +30,7 @@
 //! |---|---|---|
 //! | `gzip`, `lz4`, `snappy` | yes | reads and writes the codec |
 //! | `zstd-read` | yes | reads zstd |
-//! | `json` | no | converts values to and from JSON, with serde |
+//! | `json` | no | converts values to and from JSON, with serde, and has sagas |
 //! | `zstd` | no | writes zstd and reads it faster; needs a C compiler |
 //! | `tls` | no | connects to secured clusters; needs a C compiler |
 
@@ -61,6 +61,8 @@ mod producer;
 mod queue;
 mod replay;
 mod retry;
+#[cfg(feature = "json")]
+mod saga;
 mod tls;
 mod transaction;
 #[doc(hidden)]
@@ -129,5 +131,7 @@ pub use queue::{
     Settled, Settlement, WorkCounts, WorkOptions, Worker,
 };
 pub use replay::{ReplayJob, ReplayOptions};
+#[cfg(feature = "json")]
+pub use saga::{Saga, SagaStep};
 pub use tls::{Pem, TlsOptions};
 pub use transaction::{Transaction, TransactionOptions, TransactionOutcome, TransactionalProducer};

@@ -1,9 +1,11 @@
 //! Tests the sessions of the SDK. The cases share a cluster, and each has its own queue.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use duramen_client::{
-    Bytes, Client, Message, PartitionId, QueueChange, QueueSession, ReceiveOptions, SettleResult,
+    Bytes, Client, ConsumerOptions, Message, PartitionId, ProducerRecord, QueueChange,
+    QueueSession, ReceiveOptions, Saga, SettleResult, WorkOptions,
 };
 use duramen_tests::processes::{Cluster, DEADLINE, Outcome};
 use duramen_tests::queues::steps::{create, number_of, numbered, produce, start, topic};
@@ -17,6 +19,42 @@ async fn session_has_one_place_and_one_owner() {
     Box::pin(lock_is_renewed_in_the_background(&client)).await.unwrap();
     Box::pin(session_survives_its_leader(&mut cluster, &client)).await.unwrap();
     cluster.passed();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sagas_take_each_step_once_and_leave_no_state() -> Outcome {
+    let (cluster, client) = start(&program()).await?;
+    client.admin().create_topic(topic("refunds")).await?;
+    client.admin().create_topic(topic("checkout").partitions(3)).await?;
+    let queue = client.queue("checkout");
+    queue.create(QueueChange::default().topic("checkout").set("sessions", "on")).await?;
+    let added = |number: u64| ProducerRecord::new("5").key((number % 10).to_string());
+    produce(&client, "checkout", (0..30).map(|it| added(it).header("type", "added"))).await?;
+    let saga = Saga::<u32>::new()
+        .on("added", |step| {
+            step.state = Some(step.state.unwrap_or(0) + step.record.json::<u32>()?);
+            step.set_timeout("late", Duration::from_millis(100));
+            Ok(())
+        })
+        .on("late", |step| {
+            step.send("refunds", "refund", ProducerRecord::json(&step.state)?);
+            step.complete();
+            Ok(())
+        });
+
+    // Two of the three timeouts of each key are replaced.
+    let counts = saga.work(&queue, WorkOptions::default().max_messages(60))?.finished().await?;
+    assert_eq!((counts.done, counts.retried), (60, 0));
+    assert_eq!(queue.sessions_with_state().await?, Vec::<Bytes>::new());
+    let mut refunds = client.consumer("refunds", ConsumerOptions::default()).await?;
+    let mut keys = BTreeSet::new();
+    for _ in 0..10 {
+        let refund = refunds.next().await.ok_or("no refund")??;
+        assert_eq!(refund.json::<u32>()?, 15);
+        assert!(keys.insert(refund.key));
+    }
+    cluster.passed();
+    Ok(())
 }
 
 async fn next(session: &mut QueueSession, number: u64) -> Outcome<Message> {

@@ -1,0 +1,192 @@
+//! Sagas: handlers by message type on top of steps, with a state and timeouts for each key.
+//!
+//! A timeout is a delayed output to the saga's own topic. It counts only while the stored state names
+//! the offset of the message that has set it, so nothing must be withdrawn to cancel it.
+
+mod step;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use bytes::Bytes;
+use duramen_types::Timestamp;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::queue::lineage::{CONVERSATION, Lineage, header};
+use crate::{
+    ClientError, ConsumerRecord, HandlerError, Message, ProducerRecord, Queue, Settled,
+    WorkOptions, Worker,
+};
+
+pub use step::SagaStep;
+
+const TYPE: &str = "type";
+/// In a timeout: the offset of the message that has set it.
+const TIMEOUT: &str = "duramen-timeout";
+
+type Handler<S> = Box<dyn Fn(&mut SagaStep<S>) -> Result<(), HandlerError> + Send + Sync>;
+
+/// A workflow with a state of type `S` for each key. The header `type` selects the handler of a
+/// message. Needs the feature `json`.
+///
+/// A handler may run several times, but its changes to the [`SagaStep`] take effect exactly once.
+///
+/// ```no_run
+/// # fn example(client: duramen_client::Client) -> Result<(), duramen_client::ClientError> {
+/// use std::time::Duration;
+///
+/// use duramen_client::{ProducerRecord, Saga, WorkOptions};
+///
+/// let checkout = Saga::<u64>::new()
+///     .on("charged", |step| {
+///         step.state = Some(step.record.json()?);
+///         step.send("parcels", "ship", ProducerRecord::default());
+///         step.set_timeout("late", Duration::from_secs(3600));
+///         Ok(())
+///     })
+///     .on("shipped", |step| {
+///         step.complete();
+///         Ok(())
+///     })
+///     .on("late", |step| {
+///         step.send("payments", "refund", ProducerRecord::json(&step.state)?);
+///         step.complete();
+///         Ok(())
+///     });
+/// let worker = checkout.work(&client.queue("checkout"), WorkOptions::default())?;
+/// # Ok(())
+/// # }
+/// ```
+pub struct Saga<S> {
+    handlers: BTreeMap<String, Handler<S>>,
+}
+
+/// The state of a session. The Python SDK, the command and the console read it too.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Stored<S> {
+    state: Option<S>,
+    timeouts: BTreeMap<String, Pending>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Pending {
+    /// Only for people. The cluster counts the delay.
+    due: i64,
+    offset: u64,
+}
+
+impl<S: Serialize + DeserializeOwned + 'static> Saga<S> {
+    /// Creates a saga without handlers.
+    #[must_use]
+    pub const fn new() -> Self {
+        Self { handlers: BTreeMap::new() }
+    }
+
+    /// Sets the handler for the messages of a type, and for the timeout with this name. After an error
+    /// or a panic, the message is retried. So is one without a handler.
+    #[must_use]
+    pub fn on<H>(mut self, kind: impl Into<String>, handler: H) -> Self
+    where
+        H: Fn(&mut SagaStep<S>) -> Result<(), HandlerError> + Send + Sync + 'static,
+    {
+        self.handlers.insert(kind.into(), Box::new(handler));
+        self
+    }
+
+    /// Starts a worker for a queue with `sessions=on`. Needs feature level 14.
+    ///
+    /// # Errors
+    /// Those of [`Queue::work`].
+    pub fn work(self, queue: &Queue, options: WorkOptions) -> Result<Worker, ClientError> {
+        let env = queue.cluster.env.clone();
+        queue.clone().with_state().work(options, move |message: Message| {
+            let stored = message.state().cloned();
+            std::future::ready(self.handle(message.record, stored.as_deref(), env.clock.now()))
+        })
+    }
+
+    fn handle(
+        &self,
+        record: ConsumerRecord,
+        stored: Option<&[u8]>,
+        now: Timestamp,
+    ) -> Result<Settled, HandlerError> {
+        let Stored { state, mut timeouts } = Stored::parse(stored)?;
+        let kind = header(&record, TYPE).ok_or("the message has no header `type`")?;
+        let kind = String::from_utf8_lossy(kind).into_owned();
+        if let Some(set_by) = header(&record, TIMEOUT) {
+            let pending = timeouts.remove(&kind);
+            if pending.is_none_or(|it| it.offset.to_string() != *set_by) {
+                return Ok(Settled::done());
+            }
+        }
+        let key = record.key.clone().unwrap_or_default();
+        let lineage = Lineage::within(header(&record, CONVERSATION).unwrap_or(&key), &record);
+        let topic = record.topic.to_string();
+        let offset = record.offset.get();
+
+        let mut step = SagaStep::of(record, state);
+        self.handler(&kind)?(&mut step)?;
+
+        if step.is_complete {
+            timeouts.clear();
+        }
+        let mut outputs = step.outputs;
+        for (name, delay) in step.timeouts {
+            let Some(delay) = delay else {
+                timeouts.remove(&name);
+                continue;
+            };
+            self.handler(&name)?;
+            let timeout = ProducerRecord::default().key(key.clone()).delay(delay);
+            let timeout = timeout.header(TYPE, name.clone()).header(TIMEOUT, offset.to_string());
+            outputs.push((topic.clone(), timeout));
+            let delay_ms = i64::try_from(delay.as_millis()).unwrap_or(i64::MAX);
+            timeouts
+                .insert(name, Pending { due: now.as_millis().saturating_add(delay_ms), offset });
+        }
+        let mut settled = Settled::step(Stored { state: step.state, timeouts }.encode()?);
+        for (topic, record) in outputs {
+            settled = settled.send(topic, record);
+        }
+        Ok(settled.following(&lineage))
+    }
+
+    fn handler(&self, kind: &str) -> Result<&Handler<S>, String> {
+        self.handlers.get(kind).ok_or_else(|| format!("the saga has no handler for {kind:?}"))
+    }
+}
+
+impl<S: Serialize + DeserializeOwned> Stored<S> {
+    fn parse(stored: Option<&[u8]>) -> Result<Self, String> {
+        let Some(stored) = stored else {
+            return Ok(Self { state: None, timeouts: BTreeMap::new() });
+        };
+        serde_json::from_slice(stored)
+            .map_err(|error| format!("the stored state does not fit this saga: {error}"))
+    }
+
+    /// Returns `None` if there is nothing to keep.
+    fn encode(&self) -> Result<Option<Bytes>, serde_json::Error> {
+        if self.state.is_none() && self.timeouts.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(serde_json::to_vec(self)?.into()))
+    }
+}
+
+impl<S: Serialize + DeserializeOwned + 'static> Default for Saga<S> {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl<S> fmt::Debug for Saga<S> {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_tuple("Saga").field(&self.handlers.keys()).finish()
+    }
+}
