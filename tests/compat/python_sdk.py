@@ -32,7 +32,7 @@ def running(cluster, *arguments, python=None, program=sys.executable, **options)
     """Runs a program with the assembled package, or another interpreter with its own."""
     env = {"DURAMEN_SERVERS": cluster.grpc} | ({} if python else {"PYTHONPATH": str(SITE)})
     pipes = dict.fromkeys(["stdin", "stdout", "stderr"], subprocess.PIPE)
-    with subprocess.Popen([python or program, *arguments], env=env, text=True, **(pipes | options)) as process:
+    with subprocess.Popen([python or program, *arguments], text=True, **({"env": env} | pipes | options)) as process:
         try:
             yield process
         finally:
