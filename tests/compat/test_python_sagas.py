@@ -1,5 +1,6 @@
 """Sagas, and the conversations that their messages carry. The tests of the Rust SDK expect the same stored states."""
 
+import itertools
 import json
 import os
 import sqlite3
@@ -8,6 +9,7 @@ import subprocess
 import pytest
 from http_api import Api
 from python_sdk import load
+from secured import wait_for
 
 duramen = load()
 sagas = pytest.importorskip("duramen.sagas")
@@ -56,15 +58,44 @@ def test_timeout_is_a_delayed_output_that_fires_once(monkeypatch):
     (timeout,) = outcome.outputs
     assert outcome.state == OPEN.encode()
     assert (timeout.topic, dict(timeout.headers)["delay"], lineage(timeout)) == ("saga", b"60000", [b"7", b"saga/0/4", None])
-    fired = checkout(duramen.Message("saga", None, key="7", headers=timeout.headers, state=OPEN))
+    (due,) = checkout(duramen.Message("saga", None, key="7", headers=timeout.headers, state=OPEN)).outputs
+    fired = checkout(duramen.Message("saga", None, key="7", headers=due.headers, state=OPEN))
     assert [(it.topic, it.key, it.value) for it in fired.outputs] == [("payments", b"7", b"30")]
     assert fired.state == b'{"state":30,"timeouts":{}}'
 
 
 def test_canceled_replaced_and_completed_timeouts_change_nothing():
     assert handle("type=shipped", OPEN) == duramen.Outcome.step(None)
-    for state in [handle("type=packed", OPEN).state, OPEN.replace(":4", ":9"), None]:
-        assert handle("type=late duramen-timeout=4", state) == duramen.Outcome.done()
+    # After a reset of the queue, the same offset sets a timeout at a later time.
+    for state in [handle("type=packed", OPEN).state, OPEN.replace(":4", ":9"), OPEN.replace("61000", "62000"), None]:
+        assert handle("type=late duramen-timeout=4/61000", state) == duramen.Outcome.done()
+
+
+def test_copied_headers_do_not_make_a_timeout():
+    step = sagas.Step(duramen.Message("saga", None, key="7", headers={"duramen-timeout": "4/61000", "tenant": "a"}))
+    step.send("other", "told", headers=step.message.headers)
+    assert step.outputs[0].headers == [("tenant", b"a"), ("type", b"told")]
+
+
+def test_timeout_does_not_overtake_an_event_that_waits_for_a_worker(client, name):
+    handled = []
+    saga = sagas.Saga()
+    saga.on("charged")(lambda step: step.set_timeout("late", 0.2))
+    saga.on("shipped")(sagas.Step.complete)
+    saga.on("late")(handled.append)
+    client.admin.create_topic(name)
+    client.admin.create_queue(name, name, config={"sessions": "on"})
+    with client.producer(name) as producer, client.consumer(name) as consumer:
+        producer.send_now(None, key="7", headers={"type": "charged"})
+        with client.worker(name, with_state=True, max_messages=1) as worker:
+            worker.run(saga)
+        _, timeout = itertools.islice(consumer, 2)
+        producer.send_now(None, key="7", headers={"type": "shipped"})
+    # Listing makes the queue examine its records.
+    wait_for(lambda: client.admin.list_sessions(name) and client.admin.explain_queue(name, timeout)[0].reason != "scheduled")
+    with client.worker(name, with_state=True, max_messages=2) as worker:
+        worker.run(saga)
+    assert handled == [] and client.admin.session_state(name, "7") is None
 
 
 @pytest.mark.parametrize(

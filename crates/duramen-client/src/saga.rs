@@ -1,7 +1,8 @@
 //! Sagas: handlers by message type on top of steps, with a state and timeouts for each key.
 //!
 //! A timeout is a delayed output to the saga's own topic. It counts only while the stored state names
-//! the offset of the message that has set it, so nothing must be withdrawn to cancel it.
+//! it, so nothing must be withdrawn to cancel it. When it is due, it goes to the end of the topic once
+//! more, so that it overtakes no event that waits for a worker.
 
 mod step;
 #[cfg(test)]
@@ -24,7 +25,8 @@ use crate::{
 pub use step::SagaStep;
 
 const TYPE: &str = "type";
-/// In a timeout: the offset of the message that has set it.
+const DELAY: &str = "delay";
+/// In a timeout: its [`Pending::mark`].
 const TIMEOUT: &str = "duramen-timeout";
 
 type Handler<S> = Box<dyn Fn(&mut SagaStep<S>) -> Result<(), HandlerError> + Send + Sync>;
@@ -74,9 +76,17 @@ struct Stored<S> {
 
 #[derive(Serialize, Deserialize)]
 struct Pending {
-    /// Only for people. The cluster counts the delay.
+    /// By the worker's clock. The cluster counts the delay by its own.
     due: i64,
+    /// Of the message that has set the timeout.
     offset: u64,
+}
+
+impl Pending {
+    /// Identifies the timeout. A replay of the queue repeats its offset, but not its time.
+    fn mark(&self) -> String {
+        format!("{}/{}", self.offset, self.due)
+    }
 }
 
 impl<S: Serialize + DeserializeOwned + 'static> Saga<S> {
@@ -118,10 +128,16 @@ impl<S: Serialize + DeserializeOwned + 'static> Saga<S> {
         let Stored { state, mut timeouts } = Stored::parse(stored)?;
         let kind = header(&record, TYPE).ok_or("the message has no header `type`")?;
         let kind = String::from_utf8_lossy(kind).into_owned();
-        if let Some(set_by) = header(&record, TIMEOUT) {
+        if let Some(mark) = header(&record, TIMEOUT) {
             let pending = timeouts.remove(&kind);
-            if pending.is_none_or(|it| it.offset.to_string() != *set_by) {
+            if pending.is_none_or(|it| it.mark() != *mark) {
                 return Ok(Settled::done());
+            }
+            if header(&record, DELAY).is_some() {
+                let ConsumerRecord { topic, key, mut headers, .. } = record;
+                headers.retain(|it| it.key != DELAY);
+                let due = ProducerRecord { key, headers, ..ProducerRecord::default() };
+                return Ok(Settled::done().send(&*topic, due));
             }
         }
         let key = record.key.clone().unwrap_or_default();
@@ -142,12 +158,12 @@ impl<S: Serialize + DeserializeOwned + 'static> Saga<S> {
                 continue;
             };
             self.handler(&name)?;
-            let timeout = ProducerRecord::default().key(key.clone()).delay(delay);
-            let timeout = timeout.header(TYPE, name.clone()).header(TIMEOUT, offset.to_string());
-            outputs.push((topic.clone(), timeout));
             let delay_ms = i64::try_from(delay.as_millis()).unwrap_or(i64::MAX);
-            timeouts
-                .insert(name, Pending { due: now.as_millis().saturating_add(delay_ms), offset });
+            let pending = Pending { due: now.as_millis().saturating_add(delay_ms), offset };
+            let timeout = ProducerRecord::default().key(key.clone()).delay(delay);
+            let timeout = timeout.header(TYPE, name.clone()).header(TIMEOUT, pending.mark());
+            outputs.push((topic.clone(), timeout));
+            timeouts.insert(name, pending);
         }
         let mut settled = Settled::step(Stored { state: step.state, timeouts }.encode()?);
         for (topic, record) in outputs {

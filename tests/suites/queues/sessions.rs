@@ -42,9 +42,9 @@ async fn sagas_take_each_step_once_and_leave_no_state() -> Outcome {
             Ok(())
         });
 
-    // Two of the three timeouts of each key are replaced.
-    let counts = saga.work(&queue, WorkOptions::default().max_messages(60))?.finished().await?;
-    assert_eq!((counts.done, counts.retried), (60, 0));
+    // Two of the three timeouts of each key are replaced, and the last one arrives twice.
+    let counts = saga.work(&queue, WorkOptions::default().max_messages(70))?.finished().await?;
+    assert_eq!((counts.done, counts.retried), (70, 0));
     assert_eq!(queue.sessions_with_state().await?, Vec::<Bytes>::new());
     let mut refunds = client.consumer("refunds", ConsumerOptions::default()).await?;
     let mut keys = BTreeSet::new();

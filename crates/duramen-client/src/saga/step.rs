@@ -49,6 +49,8 @@ impl<S> SagaStep<S> {
         if record.key.is_none() {
             record.key.clone_from(&self.record.key);
         }
+        // A saga would ignore the record, as a canceled timeout.
+        record.headers.retain(|it| it.key != super::TIMEOUT);
         self.outputs.push((topic.into(), record.header(super::TYPE, kind.to_owned())));
     }
 

@@ -72,13 +72,20 @@ fn handler_is_tested_with_a_step_alone() {
 fn timeout_is_a_delayed_output_that_the_state_names() {
     let settlement = handle("type=charged", None).unwrap();
     assert_eq!(settlement.state.as_ref().unwrap(), OPEN);
-    let expected = "saga delay=60000 type=late duramen-timeout=4 duramen-conversation=7 duramen-cause=saga/0/4";
+    let expected = "saga delay=60000 type=late duramen-timeout=4/61000 duramen-conversation=7 duramen-cause=saga/0/4";
     assert_eq!(sent(&settlement), [expected]);
 }
 
 #[test]
+fn due_timeout_goes_behind_the_events_that_wait() {
+    let settlement = handle("delay=60000 type=late duramen-timeout=4/61000", Some(OPEN)).unwrap();
+    assert_eq!(settlement.outcome(), v1::Outcome::Done);
+    assert_eq!(sent(&settlement), ["saga type=late duramen-timeout=4/61000"]);
+}
+
+#[test]
 fn timeout_fires_once_and_keeps_its_conversation() {
-    let timeout = "type=late duramen-timeout=4 duramen-conversation=c traceparent=t";
+    let timeout = "type=late duramen-timeout=4/61000 duramen-conversation=c traceparent=t";
     let settlement = handle(timeout, Some(OPEN)).unwrap();
     assert_eq!(settlement.state.as_ref().unwrap(), r#"{"state":30,"timeouts":{}}"#);
     let expected =
@@ -91,8 +98,10 @@ fn canceled_replaced_and_completed_timeouts_change_nothing() {
     let canceled = handle("type=packed", Some(OPEN)).unwrap().state.unwrap();
     assert_eq!(handle("type=shipped", Some(OPEN)).unwrap().state, None);
     let replaced = OPEN.replace(":4", ":9");
-    for stored in [Some(std::str::from_utf8(&canceled).unwrap()), Some(&replaced), None] {
-        assert_eq!(handle("type=late duramen-timeout=4", stored), Ok(Settled::done().0));
+    let replayed = OPEN.replace("61000", "62000");
+    let canceled = std::str::from_utf8(&canceled).unwrap();
+    for stored in [Some(canceled), Some(&replaced), Some(&replayed), None] {
+        assert_eq!(handle("type=late duramen-timeout=4/61000", stored), Ok(Settled::done().0));
     }
 }
 

@@ -1,6 +1,7 @@
 """Sagas: handlers by message type on top of steps, with a state and timeouts for each key.
 
-A timeout is a delayed output to the saga's own topic. It counts only while the stored state names the offset of the message that has set it.
+A timeout is a delayed output to the saga's own topic. It counts only while the stored state names it.
+When it is due, it goes to the end of the topic once more, so that it overtakes no event that waits for a worker.
 The Rust SDK, the command and the console read the same stored states.
 """
 
@@ -20,7 +21,7 @@ from .serializers import Json
 __all__ = ["Saga", "Step"]
 
 _TYPE = "type"
-# In a timeout: the offset of the message that has set it.
+# In a timeout: the offset of the message that has set it, and its time. A replay repeats only the offset.
 _TIMEOUT = "duramen-timeout"
 
 
@@ -41,7 +42,9 @@ class Step:
 
     def send(self, topic: str, kind: str, value: Data | None = None, *, key: Data | None = None, headers: Headers = (), delay: Seconds | None = None) -> None:
         """Sends a record with the header `type`. Without a key, it gets that of the saga."""
-        pairs = headers.items() if isinstance(headers, Mapping) else headers
+        given = headers.items() if isinstance(headers, Mapping) else headers
+        # A saga would ignore the message, as a canceled timeout.
+        pairs = [pair for pair in given if pair[0] != _TIMEOUT]
         if key is None:
             key = self.message.key
         self.outputs.append(Output(topic, value, key=key, headers=[*pairs, (_TYPE, kind)], delay=delay))
@@ -96,10 +99,12 @@ class Saga:
         if header is None:
             raise InvalidError("the message has no header `type`")
         kind = header.decode(errors="replace")
-        if (set_by := message.header(_TIMEOUT)) is not None:
+        if (mark := message.header(_TIMEOUT)) is not None:
             pending = timeouts.pop(kind, None)
-            if pending is None or b"%d" % pending["offset"] != set_by:
+            if pending is None or _mark(pending) != mark:
                 return Outcome.done()
+            if message.header("delay") is not None:
+                return Outcome.done([Output(message.topic, None, key=message.key, headers=[it for it in message.headers if it[0] != "delay"])])
 
         step = Step(message, state)
         # An outcome that a handler returns, such as a rejection, must not pass for a success.
@@ -115,15 +120,19 @@ class Saga:
                 timeouts.pop(name, None)
                 continue
             self._handler(name)
-            outputs.append(Output(message.topic, None, key=message.key, headers={_TYPE: name, _TIMEOUT: str(message.offset)}, delay=delay))
             seconds = delay.total_seconds() if isinstance(delay, timedelta) else delay
             timeouts[name] = {"due": int((time.time() + seconds) * 1000), "offset": message.offset}
+            outputs.append(Output(message.topic, None, key=message.key, headers={_TYPE: name.encode(), _TIMEOUT: _mark(timeouts[name])}, delay=delay))
         return Outcome.step(_encode(step.state, timeouts), [following(message, output, message.key or b"") for output in outputs])
 
     def _handler(self, kind: str) -> Callable[[Step], object]:
         if kind not in self._handlers:
             raise InvalidError(f"the saga has no handler for {kind!r}")
         return self._handlers[kind]
+
+
+def _mark(pending: dict[str, int]) -> bytes:
+    return b"%d/%d" % (pending["offset"], pending["due"])
 
 
 def _parse(stored: bytes | None) -> tuple[Any, dict[str, Any]]:
