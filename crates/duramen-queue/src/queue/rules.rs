@@ -204,7 +204,7 @@ impl Messages {
         {
             return (stored, message.key);
         }
-        let key = self.policy.key(&first);
+        let key = self.key_of(round, &first);
         let keeps_ttl = further
             .iter()
             .chain([&first])
@@ -244,7 +244,7 @@ impl Messages {
         stored: &StoredRecord,
         message: Message,
     ) -> bool {
-        let key = self.policy.key(&stored.record);
+        let key = self.key_of(round, &stored.record);
         if key != message.key {
             self.set(round, stored.record.offset, Message { key, ..message });
         }

@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_env::planted::{Planted, is_planted};
-use duramen_types::TopicPartition;
+use duramen_types::{Offset, TopicPartition};
 
+use super::keys::Rank;
 use super::locks::Locks;
 use super::messages::Messages;
 use crate::call::{DeliveryId, Outcome, Settled, Take, Taken, Ticket};
@@ -71,6 +72,10 @@ impl Messages {
     ) -> Result<Settled, ReadError> {
         let is_held = self.policy.has_sessions && matches!(message.state, State::Leased { .. });
         let Some(key) = message.key.filter(|_| is_held) else { return Ok(Settled::LeaseLost) };
+        // The holder of a lock has several messages, and an earlier step may have to be repeated.
+        if self.index.keys.first_of(key, Rank::Leased, Offset::ZERO) != Some(id.offset) {
+            return Ok(Settled::OutboxFull);
+        }
         let mut session = self.session(key);
         if session.lock.is_none() && session.state_at.is_none() && step.state.is_some() {
             // Only the record has the name of a new session.
@@ -88,7 +93,9 @@ impl Messages {
         }
         let done = Outcome::Done { outputs: step.outputs, reply: step.reply };
         let settled = self.apply(round, ticket, id, message, done)?;
-        if settled == Settled::Accepted {
+        let written = session.lock.as_ref().map_or(0, |lock| lock.written);
+        let is_outdated = step.number > 0 && step.number <= written;
+        if settled == Settled::Accepted && !is_outdated {
             if let Some(lock) = &mut session.lock {
                 lock.written = lock.written.max(step.number);
             }

@@ -99,6 +99,23 @@ fn late_state_of_the_holder_does_not_replace_that_of_its_step() {
 }
 
 #[test]
+fn steps_of_a_holder_keep_their_order_and_spare_a_newer_state() {
+    let mut queue = Harness::new(ON, &["key=a", "key=a", "key=a"]);
+    let lock = queue.lock(Some("a"), 1).unwrap();
+    assert_eq!(queue.take_in(&lock, 2, &[]), [0, 1]);
+    let numbered = |number: u64| {
+        let state = Some(Bytes::from("old"));
+        Outcome::Step(Box::new(Step { state, number, outputs: Vec::new(), reply: None }))
+    };
+    assert_eq!(queue.answer(queue.held[&1].id, numbered(2)), Settled::OutboxFull);
+    queue.call(held(&lock, SessionAction::SetState(Some("new".into()), 3))).unwrap();
+    queue.settle(&[0], numbered(1));
+    queue.settle(&[1], numbered(2));
+    queue.call(held(&lock, SessionAction::Release)).unwrap();
+    assert_eq!(queue.steps(), [(2, Some("new".into()))]);
+}
+
+#[test]
 fn record_in_the_wrong_partition_becomes_a_dead_letter() {
     let key_in = |partition: u32| {
         let mut keys = (0..).map(|number: u32| number.to_string());
