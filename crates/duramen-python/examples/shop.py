@@ -58,7 +58,8 @@ def service(message: duramen.Message) -> None:
 
 def set_up(admin: duramen.Admin) -> None:
     with psycopg.connect(DATABASE) as db:
-        for table in "orders", "charges", "parcels", "refunds":
+        db.execute("CREATE TABLE orders (id bytea PRIMARY KEY)")
+        for table in "charges", "parcels", "refunds":
             db.execute(f"CREATE TABLE {table} (id bytea); CREATE INDEX ON {table} (id)")
     for topic in "checkout", "billing", "shipping", "orders", "payments", "parcels":
         admin.create_topic(topic, partitions=3)
@@ -76,8 +77,8 @@ with duramen.connect() as client:
         case ["order", item, *orders]:
             with psycopg.connect(DATABASE) as db:
                 for order in orders:
-                    db.execute("INSERT INTO orders VALUES (%s)", [order.encode()])
-                    outbox.send(db, "orders", item, key=order, headers={"type": "placed"})
+                    if db.execute("INSERT INTO orders VALUES (%s) ON CONFLICT DO NOTHING", [order.encode()]).rowcount:
+                        outbox.send(db, "orders", item, key=order, headers={"type": "placed"})
         case ["relay"]:
             outbox.relay(client, lease=3).run()
         case ["checkout" | "billing" | "shipping" as queue]:

@@ -47,7 +47,8 @@ def test_each_charge_parcel_and_refund_happens_once(cluster, client, database):
             unicorns += orders[:25]
             books += orders[25:]
             run("order", "unicorn", *orders[:25])
-            run("order", "book", *orders[25:])
+            # A repeated order counts once.
+            run("order", "book", *orders[24:])
             wait_for(lambda enough=charged_before + 100: len(rows("charges")) > enough, patience=180)
             if fault == "node":
                 wait_for(is_healthy)
