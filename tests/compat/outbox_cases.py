@@ -69,6 +69,35 @@ class OutboxCases:
         drain(client, database)
         assert sizes == [500, 1, 1, 1] and values(client, topic) == written
 
+    def test_relay_begins_with_one_row_after_a_failure(self, client, database, topic, monkeypatch, caplog):
+        """A transaction that waits for one topic holds back the readers of all its topics."""
+        sizes = []
+        sender = duramen._outbox_sender.Sender
+        send = sender._send
+
+        def failing_once(self, rows):
+            sizes.append(len(rows))
+            if len(sizes) == 1:
+                raise duramen.RetryableError("the queue is full")
+            return send(self, rows)
+
+        monkeypatch.setattr(sender, "_send", failing_once)
+        write(database, topic, *"abcdefg")
+        drain(client, database)
+        assert sizes == [7, 1, 2, 4] and values(client, topic) == list("abcdefg")
+
+    def test_unknown_topic_costs_one_failure_for_all_its_keys(self, client, database, topic):
+        waiting = [str(number) for number in range(40)]
+        for key in waiting:
+            write(database, f"{topic}.late", key, key=key)
+        write(database, topic, "good")
+        with relaying(client, database):
+            wait_for_rows(database, 40)
+            assert len(query(database, "SELECT id FROM duramen_outbox WHERE error IS NOT NULL")) == 1
+            client.admin.create_topic(f"{topic}.late")
+            wait_for_rows(database)
+        assert values(client, f"{topic}.late") == waiting
+
     def test_rejected_row_holds_back_only_its_key_until_it_can_be_sent(self, client, database, topic, caplog):
         client.admin.alter_topic(topic, {"max.message.bytes": 2000})
         large = "x" * 3000

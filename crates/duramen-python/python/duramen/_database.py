@@ -71,6 +71,8 @@ class Database:
             options = _NETWORK_OPTIONS | self.driver.conninfo.conninfo_to_dict(self.location)
             return self.driver.connect(**options, autocommit=True, prepare_threshold=None)
         connection = sqlite3.connect(self.location, timeout=_WAIT_SECONDS, isolation_level=None)
+        # Without it, a power cut can undo the last commit in the default journal mode, and so repeat a batch.
+        connection.execute("PRAGMA synchronous = EXTRA")
         # Invalid text in one row must not fail the query for its whole batch.
         connection.text_factory = lambda text: text.decode(errors="surrogateescape")
         return connection

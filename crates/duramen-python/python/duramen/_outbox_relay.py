@@ -35,6 +35,7 @@ class Relay:
         self._lease = lease
         self._pause_seconds = _FIRST_PAUSE_SECONDS
         self._is_stopped = False
+        self._has_failed = False
 
     def run(self) -> None:
         """Relays until `stop` or Ctrl-C. Logs the failures of the database and the cluster, and retries."""
@@ -47,6 +48,7 @@ class Relay:
                 raise
             except (DuramenError, self._database.driver.Error) as error:
                 log.warning("%s: the relay has failed, and retries: %r", self._label, error)
+                self._has_failed = True
                 self._pause(self._pause_seconds)
                 self._pause_seconds = min(self._pause_seconds * 2, _LAST_PAUSE_SECONDS)
 
@@ -62,6 +64,8 @@ class Relay:
                 return
             with self._holding(table, owner), self._client.transactional_producer(name) as producer:
                 sender = Sender(table, producer, name, self._label, self._retry_interval)
+                if self._has_failed:
+                    sender.begin_small()
                 sender.recover(self._client)
                 log.info("%s: this relay is active, as %s", self._label, name)
                 while not self._is_stopped:

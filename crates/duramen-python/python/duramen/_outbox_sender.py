@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from ._blocking import Client, TransactionalProducer
 from ._common import log
 from ._outbox_rows import to_message
-from ._outbox_table import PREFIX, OutboxTable
+from ._outbox_table import PREFIX, WHOLE_TOPIC, OutboxTable
 from .errors import DeniedError, DuramenError, InvalidError, NotFoundError, RecordTooLargeError, RetryableError
 
 _BATCH_ROWS = 500
@@ -39,6 +39,10 @@ class Sender:
         self._retry_interval = retry_interval
         self._retry_at = 0.0
         self._limit = _BATCH_ROWS
+
+    def begin_small(self) -> None:
+        """A transaction that waits for one topic holds back the readers of all its topics. So the repetition of a failed batch must not mix them again."""
+        self._limit = 1
 
     def recover(self, client: Client) -> None:
         """Settles the batch that the previous term may have left."""
@@ -112,8 +116,12 @@ class Sender:
         else:
             # `repr` escapes the characters that a database would reject.
             cause = repr(rejection)[:1000]
+            held = "key"
+            if isinstance(rejection, DeniedError) or rejection.code == "UNKNOWN_TOPIC":
+                held = "topic"
+                cause = WHOLE_TOPIC + cause
             self._table.fail(first_id, cause)
-            log.error("%s: row %d cannot be sent, and holds back the later rows of its key: %s", self._label, first_id, cause)
+            log.error("%s: row %d cannot be sent, and holds back the later rows of its %s: %s", self._label, first_id, held, cause)
         return rejection is None
 
     def _commit(self, batch: int) -> DuramenError | None:
@@ -131,6 +139,9 @@ class Sender:
             except (InvalidError, NotFoundError, DeniedError) as error:
                 if transaction.abort() == "aborted":
                     return error
+            except DuramenError:
+                log.warning("%s: a batch for the topics %r has failed", self._label, sorted({it.topic for it in messages}))
+                raise
         return None
 
 

@@ -9,6 +9,8 @@ from ._outbox_rows import Row
 
 # The topic for the numbers of batches has this name, and the groups and transactional ids begin with it.
 PREFIX = "duramen-outbox"
+# An error that begins with this holds back all rows of its topic.
+WHOLE_TOPIC = "topic: "
 
 
 class LeaseLostError(Exception):
@@ -69,10 +71,11 @@ class OutboxTable:
         return int(held[0][0])
 
     def ready(self, limit: int) -> list[tuple[int, int]]:
-        """Returns the ids and sizes of the oldest rows whose key has no failed row."""
+        """Returns the ids and sizes of the oldest rows that no failed row holds back."""
         same_key = f"failed.topic = message.topic AND {self._bytes.format('failed.key')} = {self._bytes.format('message.key')}"
         is_held = f"EXISTS (SELECT 1 FROM {self._rows} AS failed WHERE failed.error IS NOT NULL AND {same_key} AND failed.id < message.id)"
-        return self._sizes(f"error IS NULL AND NOT {is_held} ORDER BY id LIMIT {limit}")
+        held_topics = f"SELECT topic FROM {self._rows} WHERE error IS NOT NULL AND substr(error, 1, {len(WHOLE_TOPIC)}) = '{WHOLE_TOPIC}'"
+        return self._sizes(f"error IS NULL AND topic NOT IN ({held_topics}) AND NOT {is_held} ORDER BY id LIMIT {limit}")
 
     def oldest_failure(self) -> list[tuple[int, int]]:
         """Returns the id and size of the failed row that was not tried for the longest time. It is the first row of its key."""
