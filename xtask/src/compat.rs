@@ -19,7 +19,7 @@ variable DURAMEN names the program to test; without it, an optimized one is buil
               needs kcat, curl, openssl, and grpcurl or Go; the console needs Chromium and npm
   python-sdk  installs the Python SDK, kills processes while its examples run, and runs it
               under uWSGI, Gunicorn, gevent and eventlet
-  workflows   the Python SDK's outbox and inbox, while processes are killed; needs PostgreSQL
+  workflows   the outbox, the inbox and the shop, while processes are killed; needs PostgreSQL
   java        Kafka's own client; needs Maven
   spring      Spring AMQP; needs Maven
   rabbitmq    the tests of amqp091-go and kombu, and Celery 5.6; needs Go, unshare and ip
