@@ -83,8 +83,13 @@ impl Dice {
         PlainRecord { value: Some(value.into()), ..record(&words.join(" ")) }
     }
 
-    fn outcome(&self) -> Answer {
+    fn outcome(&self, model: &Model) -> Answer {
         let text = self.below(1_000_000).to_string();
+        if model.rules.has_sessions() && self.one_in(4) {
+            let outputs = vec![Output { destination: OUT, record: record(&text) }];
+            let state = (!self.one_in(3)).then(|| text.into());
+            return Outcome::Step(Box::new(Step { state, number: 0, outputs, reply: None }));
+        }
         let length = ms(self.pick(&[0, 1_000, 2_500]));
         match if self.one_in(2) { self.favorite } else { self.below(14) } {
             0 => Outcome::DONE,
@@ -120,7 +125,7 @@ impl Dice {
         let settlement = |_| {
             let running = self.any(&leased).filter(|_| !self.one_in(3));
             let id = running.map(|it| model.receipt(it)).or_else(|| self.any(recent))?;
-            Some(Settlement { id, outcome: self.outcome() })
+            Some(Settlement { id, outcome: self.outcome(model) })
         };
         Call::Settle((0..self.pick(&[1, 1, 3])).filter_map(settlement).collect())
     }

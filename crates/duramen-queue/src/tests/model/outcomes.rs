@@ -45,7 +45,7 @@ impl Model {
                 self.take_back_later(offset);
             }
             Outcome::Extend(length) => self.extend(offset, *length),
-            Outcome::Step(_) => unreachable!("the model draws no steps"),
+            Outcome::Step(step) => return self.step(offset, step),
             Outcome::Resume(length) => self.extend(offset, Some(*length)),
             Outcome::Return(changes, fate) => {
                 let headers = &mut self.message(offset).stored.record.headers;
@@ -116,7 +116,7 @@ impl Model {
             && first.is_none_or(|it| !it.is_leased() || is_own(it))
     }
 
-    fn finish(
+    pub(super) fn finish(
         &mut self,
         offset: u64,
         mut outputs: Vec<PlainRecord>,

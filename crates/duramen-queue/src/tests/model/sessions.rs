@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use ::bytes::Bytes;
+use duramen_types::TopicPartition;
 
 use super::*;
 
@@ -92,6 +93,19 @@ impl Model {
                 Reply::Done
             }
         }))
+    }
+
+    pub(super) fn step(&mut self, offset: u64, step: &Step<TopicPartition>) -> Settled {
+        let key = self.open[&offset].key;
+        if self.find(|it| it.key == key && it.is_leased())[0] < offset {
+            return Settled::OutboxFull;
+        }
+        let outputs = step.outputs.iter().map(|it| it.record.clone()).collect();
+        let settled = self.finish(offset, outputs, None);
+        if settled == Settled::Accepted {
+            self.sessions.states.insert(key.unwrap(), step.state.clone());
+        }
+        settled
     }
 
     /// Returns the id of a message's latest delivery.
