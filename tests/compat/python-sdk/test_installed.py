@@ -96,7 +96,8 @@ def test_kills_lose_no_record_and_keep_the_order_of_keys(cluster, python, orders
 
 
 def test_installed_types_accept_the_examples_and_reject_mistakes(python, tmp_path):
-    shutil.copytree(CRATE / "examples", tmp_path / "examples")
+    # The shop needs an extra. CI checks its types.
+    shutil.copytree(CRATE / "examples", tmp_path / "examples", ignore=shutil.ignore_patterns("shop.py"))
     # In strict mode, an unused `ignore` is an error.
     (tmp_path / "examples/mistakes.py").write_text("""import duramen.aio
 duramen.connect().producer("a", linger="1")  # type: ignore[arg-type]
