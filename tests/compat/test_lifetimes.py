@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime, timedelta
 
+import pika
 import pytest
 from azure.core.exceptions import ResourceNotFoundError
 from azure.servicebus import ServiceBusMessage
@@ -92,6 +93,31 @@ def test_idle_timeout_counts_the_clients_of_every_protocol(cluster, sender, name
         assert listed(cluster, name) == {*uses, reset}
     wait_for(lambda: listed(cluster, name) == {reset}, "an idle queue remains")
     assert listed(cluster, name, "topic") == {reset}
+
+
+def test_publishers_are_confirmed_while_their_queue_is_deleted(cluster, sender, name):
+    def publish(queue, node, confirmed, deleted):
+        with pika.BlockingConnection(pika.URLParameters(f"amqp://{node['amqp']}")) as connection:
+            channel = connection.channel()
+            channel.confirm_delivery()
+            while not deleted.is_set():
+                # It raises after `basic.nack`.
+                channel.basic_publish("", queue, "m")
+                confirmed.add(node["node"])
+
+    for queue in [f"{name}-{number}" for number in range(5)]:
+        sender.queue_declare(queue)
+        confirmed = set()
+        deleted = threading.Event()
+        with ThreadPoolExecutor(len(cluster.nodes)) as pool:
+            tasks = [pool.submit(publish, queue, node, confirmed, deleted) for node in cluster.nodes.values()]
+            try:
+                wait_for(lambda confirmed=confirmed: confirmed == set(cluster.nodes))
+                sender.queue_delete(queue)
+            finally:
+                deleted.set()
+            for task in tasks:
+                task.result()
 
 
 def test_service_bus_deletes_idle_queues_and_subscriptions(cluster, admin, client, name):

@@ -31,6 +31,8 @@ pub(crate) async fn route<F: Future<Output = Result<Answer, BrokerError>>>(
         Some(caller) => PeerCall::LeaderFor(id, call.clone(), Box::new(caller.origin())),
         None => PeerCall::Leader(id, call.clone()),
     };
+    let exists = || local.metadata().state().topic_by_id(id.topic).is_some();
+    let existed = exists();
     loop {
         let result = match choose_node(local, id) {
             Some(node) if node == local.host.identity().node => here().await.map_err(Failure::from),
@@ -68,7 +70,8 @@ pub(crate) async fn route<F: Future<Output = Result<Answer, BrokerError>>>(
                 (error, _) => error,
             });
         }
-        if Instant::now() >= deadline {
+        // A deleted topic never gets a leader again.
+        if Instant::now() >= deadline || (existed && !exists()) {
             return Err(error);
         }
         let is_new = local.metadata().state().partition(id).is_some_and(|it| !it.formed);

@@ -168,6 +168,7 @@ impl Publication<'_> {
     async fn send(&self, id: TopicPartition, batch: Bytes) -> Result<Produced, BrokerError> {
         let mut may_be_stored = false;
         loop {
+            self.check_topic_exists()?;
             let Self { log, local, caller, admitted, .. } = *self;
             let sending = async {
                 match admitted {
@@ -180,6 +181,7 @@ impl Publication<'_> {
                 Ok(Err(error)) => error,
                 Err(_) => BrokerError::UnknownOutcome,
             };
+            self.check_topic_exists()?;
             may_be_stored |= matches!(error, BrokerError::UnknownOutcome);
             let blocked = admitted
                 .filter(|_| matches!(error, BrokerError::DiskFull))
@@ -198,6 +200,14 @@ impl Publication<'_> {
             }
             sleep(pause).await;
         }
+    }
+
+    /// This node has known the topic, so its absence means that it was deleted.
+    fn check_topic_exists(&self) -> Result<(), BrokerError> {
+        if self.local.metadata().state().topic_by_id(self.topic.id).is_none() {
+            return Err(BrokerError::UnknownTopic { name: self.topic.name.clone() });
+        }
+        Ok(())
     }
 }
 
