@@ -78,13 +78,29 @@ class OutboxCases:
         def failing_once(self, rows):
             sizes.append(len(rows))
             if len(sizes) == 1:
-                raise duramen.RetryableError("the queue is full")
+                raise duramen.RetryableError("there is no leader")
             return send(self, rows)
 
         monkeypatch.setattr(sender, "_send", failing_once)
         write(database, topic, *"abcdefg")
         drain(client, database)
         assert sizes == [7, 1, 2, 4] and values(client, topic) == list("abcdefg")
+
+    def test_full_queue_holds_back_only_its_topic(self, client, database, topic):
+        full = client.admin.create_topic(f"{topic}.full").name
+        client.admin.create_queue(full, full, config={"max.length": 1})
+        write(database, full, "1")
+        drain(client, database)
+        write(database, topic, "before")
+        write(database, full, "2", "3")
+        write(database, topic, "after")
+        with relaying(client, database):
+            wait_for_rows(database, 2)
+            [(error,)] = query(database, "SELECT error FROM duramen_outbox WHERE error IS NOT NULL")
+            assert "full" in error and values(client, topic) == ["before", "after"]
+            client.admin.delete_queue(full)
+            wait_for_rows(database)
+        assert values(client, full) == ["1", "2", "3"]
 
     def test_unknown_topic_costs_one_failure_for_all_its_keys(self, client, database, topic):
         waiting = [str(number) for number in range(40)]

@@ -68,6 +68,7 @@ RENAMED = {
     "Pipeline.close_for_restart": "Client.pipeline(instance_id",
     "Producer.close_within": "Producer.close(timeout",
     **{f"Queue.{verb}": f"Admin.{verb}_queue" for verb in "create alter delete describe peek explain reset".split()},
+    "TransactionalProducer.wait_for_room": "TransactionalProducer.begin(wait_for_room",
     "Queue.name": "Queue.name",
     "Queue.definition": "Admin.describe_queue",
     "Queue.cancel": "Admin.cancel_message",

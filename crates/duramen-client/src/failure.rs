@@ -139,6 +139,11 @@ impl Failure {
         }
     }
 
+    /// Whether a queue or a node is full.
+    pub(crate) fn lacks_room(&self) -> bool {
+        matches!(self, Self::Refused(it) if it.code() == ErrorCode::Overloaded && !it.throttled)
+    }
+
     /// Converts the failure to the error for the caller.
     pub(crate) fn into_error(self) -> ClientError {
         match self {

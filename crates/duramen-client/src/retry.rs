@@ -63,6 +63,7 @@ pub(crate) struct Attempts {
     backoff: Backoff,
     unknown_topic: u32,
     maybe_done: bool,
+    waits_for_room: bool,
     /// The latest refusal and its time, if only redirects have followed it.
     refusal: Option<(Box<v1::Error>, Instant)>,
 }
@@ -77,8 +78,15 @@ impl Attempts {
             backoff: Backoff::default(),
             unknown_topic: 0,
             maybe_done: false,
+            waits_for_room: true,
             refusal: None,
         }
+    }
+
+    /// With `false`, the call ends if a queue or a node is full. It still waits for a quota.
+    pub(crate) const fn wait_for_room(mut self, waits: bool) -> Self {
+        self.waits_for_room = waits;
+        self
     }
 
     /// Limits the duration of each attempt.
@@ -122,6 +130,9 @@ impl Attempts {
         self.maybe_done |= failure.maybe_done();
         if failure.code() == Some(ErrorCode::UnknownTopic) {
             self.unknown_topic += 1;
+        }
+        if !self.waits_for_room && failure.lacks_room() {
+            return Err(failure.into_error());
         }
         if !failure.is_transient() || self.unknown_topic > limits::UNKNOWN_TOPIC_RETRIES {
             return Err(failure.into_error());

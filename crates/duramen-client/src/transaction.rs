@@ -75,6 +75,7 @@ pub enum TransactionOutcome {
 pub struct TransactionalProducer {
     cluster: Arc<Cluster>,
     compression: Compression,
+    waits_for_room: bool,
     /// An open transaction holds this lock.
     session: Arc<Mutex<Session>>,
     /// Rolls back dropped transactions, whichever thread drops them.
@@ -98,6 +99,7 @@ impl Client {
         Ok(TransactionalProducer {
             cluster: Arc::clone(&self.cluster),
             compression: options.compression,
+            waits_for_room: true,
             session: Arc::new(Mutex::new(session)),
             runtime: Handle::current(),
         })
@@ -105,6 +107,13 @@ impl Client {
 }
 
 impl TransactionalProducer {
+    /// With `false`, the transactions of this handle fail at once with `OVERLOADED` if a queue or a node
+    /// is full. By default, they wait, and hold back the readers of their other topics.
+    #[must_use]
+    pub fn wait_for_room(self, waits: bool) -> Self {
+        Self { waits_for_room: waits, ..self }
+    }
+
     /// Begins a transaction. If one is open, waits for its end, for at most
     /// [`request_timeout`](crate::ClientOptions::request_timeout). If the outcome of the last one is
     /// unknown, rolls it back first. Cancel safe.

@@ -58,12 +58,14 @@ impl TransactionalProducer {
 #[pymethods]
 impl TransactionalProducer {
     /// Begins a transaction. If one is open, waits for its end, for at most `request_timeout`.
-    fn begin(&self) -> PyResult<Call> {
+    /// Without `wait_for_room`, it fails at once with the code `OVERLOADED` if a queue or a node is full.
+    #[pyo3(signature = (*, wait_for_room=true))]
+    fn begin(&self, wait_for_room: bool) -> PyResult<Call> {
         let opened = Arc::clone(self.0.get()?);
         let producer = lock(&opened.producer).clone();
         let producer = producer.ok_or_else(|| convert(CLOSED))?;
         Call::spawn(async move {
-            let transaction = producer.begin().await?;
+            let transaction = producer.wait_for_room(wait_for_room).begin().await?;
             if lock(&opened.producer).is_none() {
                 return Err(CLOSED);
             }

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import psycopg
 import pytest
-from outbox_helpers import Outbox, drain, duramen, query, relaying, values, wait_for_rows, write
+from outbox_helpers import Outbox, duramen, query, relaying, values, wait_for_rows, write
 from python_sdk import running
 from secured import wait_for
 
@@ -73,19 +73,6 @@ def test_standby_does_not_fence_a_slow_relay(client, database, topic, caplog, mo
         wait_for_rows(database)
         assert caplog.text.count("this relay is active") == 1
     assert values(client, topic) == ["1"]
-
-
-def test_relay_reports_a_full_queue_and_continues_afterwards(cluster, client, database, name, caplog):
-    client.admin.create_topic(name)
-    client.admin.create_queue(name, name, config={"max.length": 1})
-    write(database, name, "1")
-    drain(client, database)
-    write(database, name, "2")
-    with duramen.connect(cluster.grpc, request_timeout=2) as impatient, relaying(impatient, database):
-        wait_for(lambda: "the relay has failed" in caplog.text)
-        client.admin.delete_queue(name)
-        wait_for_rows(database)
-    assert values(client, name) == ["1", "2"]
 
 
 def count_up(database, topic, first_key, transactions):

@@ -14,7 +14,7 @@ use tokio::sync::OwnedMutexGuard;
 
 use super::TransactionalProducer;
 use super::session::{Outcome, Session, Target, is_fenced};
-use crate::cluster::{Cluster, LeaderCall, Node, of_group};
+use crate::cluster::{LeaderCall, Node, of_group};
 use crate::retry::Attempts;
 use crate::{ClientError, ProducerRecord, limits};
 
@@ -110,7 +110,7 @@ impl Writes {
         for writes in self.partitions.values_mut().filter(|writes| !writes.batch.is_empty()) {
             let batch =
                 std::mem::replace(&mut writes.batch, BatchBuilder::new(self.producer.compression));
-            calls.push(writes.send(&self.producer.cluster, &handle, batch));
+            calls.push(writes.send(&self.producer, &handle, batch));
         }
         futures::stream::iter(calls).buffer_unordered(CALLS_AT_ONCE).try_collect::<()>().await?;
         self.bytes = 0;
@@ -147,7 +147,7 @@ impl Drop for Writes {
 impl PartitionWrites {
     async fn send(
         &mut self,
-        cluster: &Cluster,
+        producer: &TransactionalProducer,
         handle: &v1::TransactionHandle,
         batch: BatchBuilder,
     ) -> Result<(), ClientError> {
@@ -159,10 +159,12 @@ impl PartitionWrites {
             base_sequence: self.sent,
         };
         self.sent = self.sent.advance(batch.record_count());
+        let cluster = &*producer.cluster;
         let topic = &self.target.topic;
         let batch = batch.finish_transactional(stamp)?;
         let call = LeaderCall { cluster, topic, partition: self.partition, batch };
-        let mut attempts = Attempts::new("add records", cluster.options.request_timeout);
+        let mut attempts = Attempts::new("add records", cluster.options.request_timeout)
+            .wait_for_room(producer.waits_for_room);
         let add = |node: Arc<Node>, produce| {
             let request =
                 v1::AddRecordsRequest { handle: Some(handle.clone()), produce: Some(produce) };

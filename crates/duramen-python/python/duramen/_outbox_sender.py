@@ -24,6 +24,9 @@ _ROW_BYTES = 64 << 20
 # The partitions of the topic `PREFIX`, whose offsets hold the last batch and the start of the last term.
 _BATCH = 0
 _TERM = 1
+# The code for a full queue or node. Its workers may make room at any moment, so the next attempt comes soon.
+_FULL = "OVERLOADED"
+_FULL_RETRY_SECONDS = 1.0
 
 
 def _new_number() -> int:
@@ -94,9 +97,10 @@ class Sender:
         if time.monotonic() < self._retry_at:
             return False
         rows = self._table.oldest_failure()
-        if rows and self._send(rows):
-            return True
         self._retry_at = time.monotonic() + self._retry_interval
+        if rows and self._send(rows):
+            self._retry_at = 0.0
+            return True
         return False
 
     def _send(self, rows: Sequence[tuple[int, int]]) -> bool:
@@ -117,9 +121,11 @@ class Sender:
             # `repr` escapes the characters that a database would reject.
             cause = repr(rejection)[:1000]
             held = "key"
-            if isinstance(rejection, DeniedError) or rejection.code == "UNKNOWN_TOPIC":
+            if isinstance(rejection, DeniedError) or rejection.code in ("UNKNOWN_TOPIC", _FULL):
                 held = "topic"
                 cause = WHOLE_TOPIC + cause
+            if rejection.code == _FULL:
+                self._retry_at = min(self._retry_at, time.monotonic() + _FULL_RETRY_SECONDS)
             self._table.fail(first_id, cause)
             log.error("%s: row %d cannot be sent, and holds back the later rows of its %s: %s", self._label, first_id, held, cause)
         return rejection is None
@@ -130,18 +136,18 @@ class Sender:
             messages = [to_message(row) for row in self._table.read(batch)]
         except InvalidError as error:
             return error
-        with self._producer.begin() as transaction:
+        with self._producer.begin(wait_for_room=False) as transaction:
             transaction.add_offsets(self._name, PREFIX, {_BATCH: batch})
             try:
                 for it in messages:
                     transaction.send(it.topic, it.value, key=it.key, headers=it.headers, partition=it.partition, timestamp=it.timestamp)
                 transaction.commit()
-            except (InvalidError, NotFoundError, DeniedError) as error:
+            except DuramenError as error:
+                if not isinstance(error, InvalidError | NotFoundError | DeniedError) and error.code != _FULL:
+                    log.warning("%s: a batch for the topics %r has failed", self._label, sorted({it.topic for it in messages}))
+                    raise
                 if transaction.abort() == "aborted":
                     return error
-            except DuramenError:
-                log.warning("%s: a batch for the topics %r has failed", self._label, sorted({it.topic for it in messages}))
-                raise
         return None
 
 
