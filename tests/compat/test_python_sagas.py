@@ -130,6 +130,8 @@ def test_command_and_api_show_states_and_timeouts(cluster, client, name):
     assert command().stdout.split() == keys
     assert command("order-7").stdout.startswith("state: 30\ntimeout late: due at 20")
     assert "has no state" in command("order-99").stderr
+    purge = [os.environ["DURAMEN"], "queue", "purge", name, "--dry-run", "--servers", cluster.grpc]
+    assert "states of sessions remain" in subprocess.run(purge, capture_output=True, text=True, check=True).stderr
     api = Api(cluster.nodes[1]["http"].removeprefix("http://"))
     path = f"/v1/queues/{name}/sessions"
     assert api.get(path, key="order-7")["sessions"] == [json.loads(command("order-7", "--json").stdout)]

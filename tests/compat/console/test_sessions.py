@@ -32,3 +32,5 @@ def test_saga_shows_its_state_and_its_timeouts(page, audit, checkout):
     page.see("Pending timeouts")
     audit()
     page.open(f"queues/{checkout}/sessions?key=none", "This key has no state")
+    page.click("Purge")
+    page.see("The states of sessions remain")

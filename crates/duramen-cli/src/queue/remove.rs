@@ -53,6 +53,7 @@ pub(super) async fn delete(args: &ChangeArgs, context: &Context) -> Result<(), C
 
 /// Runs `purge`.
 pub(super) async fn purge(args: &ChangeArgs, context: &Context) -> Result<(), CliError> {
+    warn_about_states(args, context).await?;
     args.confirm("Remove all messages and dead letters from")?;
     restart(args, QueueStart::Latest, context).await
 }
@@ -60,8 +61,20 @@ pub(super) async fn purge(args: &ChangeArgs, context: &Context) -> Result<(), Cl
 /// Runs `reset`.
 pub(super) async fn reset(args: &ResetArgs, context: &Context) -> Result<(), CliError> {
     let to = parse_start(&args.to, context.now())?;
+    warn_about_states(&args.change, context).await?;
     args.change.confirm("Remove the messages before the new start and restart")?;
     restart(&args.change, to, context).await
+}
+
+async fn warn_about_states(args: &ChangeArgs, context: &Context) -> Result<(), CliError> {
+    let definition = args.queue.connect(context).await?.definition().await?;
+    if definition.settings.iter().any(|it| it.name == "sessions" && it.value == "on") {
+        output::note(
+            "the states of sessions remain; a saga whose timeout is removed waits without end, \
+             and a replayed step changes the current state again",
+        );
+    }
+    Ok(())
 }
 
 fn parse_start(text: &str, now: Timestamp) -> Result<QueueStart, CliError> {

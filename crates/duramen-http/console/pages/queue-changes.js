@@ -30,12 +30,15 @@ export async function purgeQueue(name) {
     toast(sentence(error.message)),
   );
   if (!plan) return;
+  const queue = await send("GET", api(["queues", name])).catch(() => null);
+  const hasSessions = queue?.settings.some((it) => it.name === "sessions" && it.value === "on");
   ask({
     title: `Purge the queue ${name}?`,
     action: "Purge the queue",
     isDestructive: true,
     typed: name,
-    body: html`<p>This removes ${counted(plan.removed, "message")}, including dead letters, and any that arrive until you confirm. Their records remain in the topics.</p>`,
+    body: html`<p>This removes ${counted(plan.removed, "message")}, including dead letters, and any that arrive until you confirm. Their records remain in the topics.</p>
+      ${hasSessions && html`<p>The states of sessions remain. A saga whose timeout is removed waits without end.</p>`}`,
     run: async () => `Removed ${counted((await send("POST", api(["queues", name, "purge"]))).removed, "message")}.`,
   });
 }
