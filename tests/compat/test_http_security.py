@@ -47,6 +47,7 @@ TABLE = [
     (f"POST {GROUP}/reset", "read group, read topic", {"to": "earliest", "topic": "t"}),
     (f"DELETE {GROUP}/members/{{member}}", "read group", None, "UNKNOWN_MEMBER"),
     ("GET /v1/explain?topic=t&group=g&key=k", "describe group, read topic"),
+    ("GET /v1/trace?id=k&topics=t", "read topic"),
     ("GET " + QUEUE, "describe queue"),
     (f"GET {QUEUE}/messages", "read queue"),
     (f"GET {QUEUE}/messages/{{topic}}/{{partition}}/{{offset}}", "read queue"),
@@ -178,6 +179,23 @@ def test_follower_loses_its_stream_with_its_permission(nodes, admin):
     assert json.loads(stream.read().splitlines()[-1])["end"]["error"]["error"] == "DENIED"
 
 
+def test_trace_shows_only_what_its_caller_may_read(servers, nodes, admin):
+    for name in "traced", "described", "hidden":
+        servers.run(f"queue create {name}")
+        admin.produce(name, {"key": "order-7"})
+    for name in "traced-described", "traced-hidden":
+        servers.run(f"queue create {name} --topic traced --set start=earliest")
+    user, headers = create_user(admin)
+    grants = {"read topic": "traced", "describe topic": "described", "read queue": "traced", "describe queue": "traced-described"}
+    admin.post("/v1/acls", {"acls": [{**acl(user, grant), "name": name} for grant, name in grants.items()]})
+    found = nodes[1].using(**headers).get("/v1/trace", id="order-7")[-1]["trace"]
+    [message] = found["messages"]
+    assert [(it["queue"], it["state"]) for it in message["queues"]] == [("traced", "open"), ("traced-described", "unknown")]
+    assert found["gaps"] == ["you may not read the queue traced-described", "you may not read the topic described"]
+    assert "hidden" not in json.dumps(found)
+    assert len(servers.json("trace order-7")["messages"]) == 3
+
+
 def test_search_that_a_quota_slows_down_stops_early_and_can_be_continued(servers, nodes, admin):
     admin.post("/v1/topics", {"name": "slow"})
     admin.produce("slow", {"key": "first"})
@@ -190,6 +208,7 @@ def test_search_that_a_quota_slows_down_stops_early_and_can_be_continued(servers
     records, end = api.read("slow", key="last", seconds=1)
     assert (records, end["reason"], end["examined"] + end["remaining"]) == ([], "time", 6_002)
     assert api.get("/v1/explain", topic="slow", group="g", key="first", seconds=1)["reason"] == "search-incomplete"
+    assert "limit of 1 s" in api.get("/v1/trace", id="last", topics="slow", seconds=1)[-1]["trace"]["gaps"][0]
     records, rest = admin.read("slow", key="last", position=end["position"], seconds=60)
     assert ([it["offset"] for it in records], rest["examined"]) == ([6_001], end["remaining"])
     api.post("/v1/topics/slow/records", b"x" * 500_000)

@@ -4,4 +4,5 @@ mod command_line;
 mod delivery;
 mod load;
 mod sessions;
+mod telemetry;
 mod worker;

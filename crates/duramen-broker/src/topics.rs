@@ -328,6 +328,18 @@ impl Topics {
         Ok((described, local.metadata().applied()))
     }
 
+    /// Returns the users' topics that this node knows and that the caller may describe.
+    ///
+    /// # Errors
+    /// [`BrokerError`] if the caller has no identity, or the node's metadata is not current.
+    pub fn known_topics(&self, session: &Session) -> Result<Vec<Arc<Topic>>, BrokerError> {
+        let local = self.gate.admit_user(session)?;
+        local.check_metadata_is_current()?;
+        let mut topics: Vec<_> = local.metadata().state().topics().cloned().collect();
+        topics.retain(|it| !it.is_reserved() && local.is_topic_visible(session, &it.name));
+        Ok(topics)
+    }
+
     /// Returns one topic.
     ///
     /// # Errors

@@ -10,7 +10,7 @@ use duramen_command::error::CliError;
 use duramen_command::http_client::HttpArgs;
 use duramen_command::table;
 use duramen_command::{output, values};
-use duramen_report::objects::{ErrorJson, ExplanationJson};
+use duramen_report::objects::ExplanationJson;
 use duramen_types::time::TimeSpec;
 use http::Method;
 
@@ -57,12 +57,11 @@ pub(crate) async fn run(args: ExplainArgs, context: Context) -> Result<(), CliEr
     let mut node = args.node.connect(&context).await?;
     node.timeout = node.timeout.saturating_add(Duration::from_secs(args.seconds));
     let (status, body) = node.send(Method::GET, &args.path(&context), Bytes::new()).await?;
-    let failed = |text: String| node.failed(&text);
-    if let Ok(ErrorJson { text, hint, .. }) = serde_json::from_slice(&body) {
-        return Err(failed(text + &hint.map(|hint| format!("; {hint}")).unwrap_or_default()));
+    if let Ok(error) = serde_json::from_slice(&body) {
+        return Err(node.refused(error));
     }
     let found: ExplanationJson = serde_json::from_slice(&body).map_err(|_| {
-        failed(format!("unexpected answer ({status}); the node may be starting or too old"))
+        node.failed(&format!("unexpected answer ({status}); the node may be starting or too old"))
     })?;
     if context.json {
         return output::json(&found);

@@ -21,6 +21,7 @@ mod schema;
 mod survey;
 mod top;
 mod topic;
+mod trace;
 mod txn;
 mod user;
 
@@ -40,6 +41,7 @@ pub use quota::QuotaCommand;
 pub use schema::SchemaCommand;
 pub use top::TopArgs;
 pub use topic::TopicCommand;
+pub use trace::TraceArgs;
 pub use txn::TxnCommand;
 pub use user::UserCommand;
 
@@ -60,6 +62,7 @@ duramen_command::impl_run! {
     SchemaCommand => schema::run,
     TopArgs => top::run,
     TopicCommand => topic::run,
+    TraceArgs => trace::run,
     TxnCommand => txn::run,
     UserCommand => user::run,
 }

@@ -31,6 +31,7 @@
 //! | `gzip`, `lz4`, `snappy` | yes | reads and writes the codec |
 //! | `zstd-read` | yes | reads zstd |
 //! | `json` | no | converts values to and from JSON, with serde, and has sagas |
+//! | `opentelemetry` | no | makes spans, in the module `telemetry` |
 //! | `zstd` | no | writes zstd and reads it faster; needs a C compiler |
 //! | `tls` | no | connects to secured clusters; needs a C compiler |
 
@@ -63,6 +64,8 @@ mod replay;
 mod retry;
 #[cfg(feature = "json")]
 mod saga;
+#[cfg(feature = "opentelemetry")]
+pub mod telemetry;
 mod tls;
 mod transaction;
 #[doc(hidden)]

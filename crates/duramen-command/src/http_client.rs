@@ -6,8 +6,9 @@ use bytes::Bytes;
 use clap::Args;
 use duramen_client::Credentials;
 use duramen_env::Env;
-use duramen_net::http_client::{HttpConnection, HttpError};
+use duramen_net::http_client::{HttpConnection, HttpError, HttpResponse};
 use duramen_report::escape;
+use duramen_report::objects::ErrorJson;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use http::{Method, Request, StatusCode};
 use tokio::time::timeout;
@@ -95,8 +96,26 @@ impl HttpClient {
         path: &str,
         body: Bytes,
     ) -> Result<(StatusCode, Bytes), CliError> {
-        let answer = timeout(self.timeout, Box::pin(self.exchange(method, path, body))).await;
-        answer.unwrap_or_else(|it| Err(it.into())).map_err(|error| self.failed(&full_text(&*error)))
+        let exchange = async {
+            let (_connection, response) = self.open(method, path, body).await?;
+            Ok((response.status, response.read(HTTP_ANSWER_BYTES).await?))
+        };
+        self.in_time(Box::pin(exchange)).await
+    }
+
+    /// Requests an answer that arrives in lines. The timeout applies to each part of it.
+    pub async fn get_lines(&self, path: &str) -> Result<Lines<'_>, CliError> {
+        let opening = Box::pin(self.open(Method::GET, path, Bytes::new()));
+        let (connection, response) = self.in_time(opening).await?;
+        Ok(Lines { client: self, response, unread: Vec::new(), _connection: connection })
+    }
+
+    /// Converts an error of the JSON API.
+    pub fn refused(&self, ErrorJson { text, hint, .. }: ErrorJson) -> CliError {
+        match hint {
+            Some(hint) => self.failed(&format!("{text}; {hint}")),
+            None => self.failed(&text),
+        }
     }
 
     /// Returns an error that names the server.
@@ -104,12 +123,20 @@ impl HttpClient {
         CliError::Failed(format!("{}: {}", self.address, escape::line(text)))
     }
 
-    async fn exchange(
+    async fn in_time<T>(
+        &self,
+        work: impl Future<Output = Result<T, HttpError>>,
+    ) -> Result<T, CliError> {
+        let answer = timeout(self.timeout, work).await;
+        answer.unwrap_or_else(|it| Err(it.into())).map_err(|error| self.failed(&full_text(&*error)))
+    }
+
+    async fn open(
         &self,
         method: Method,
         path: &str,
         body: Bytes,
-    ) -> Result<(StatusCode, Bytes), HttpError> {
+    ) -> Result<(HttpConnection, HttpResponse), HttpError> {
         let mut request = Request::builder()
             .method(method)
             .uri(format!("{}{path}", self.root))
@@ -122,6 +149,36 @@ impl HttpClient {
         let connection = self.env.net.connect(&self.address).await?;
         let mut connection = HttpConnection::open(&self.env.tasks, connection).await?;
         let response = connection.send(request).await?;
-        Ok((response.status, response.read(HTTP_ANSWER_BYTES).await?))
+        Ok((connection, response))
+    }
+}
+
+/// An answer that is read line by line.
+#[derive(Debug)]
+pub struct Lines<'a> {
+    client: &'a HttpClient,
+    response: HttpResponse,
+    unread: Vec<u8>,
+    _connection: HttpConnection,
+}
+
+impl Lines<'_> {
+    /// Returns the next line, or `None` at the end.
+    pub async fn next(&mut self) -> Result<Option<Vec<u8>>, CliError> {
+        let mut searched = 0;
+        loop {
+            if let Some(end) = self.unread[searched..].iter().position(|byte| *byte == b'\n') {
+                return Ok(Some(self.unread.drain(..=searched + end).collect()));
+            }
+            searched = self.unread.len();
+            if searched > HTTP_ANSWER_BYTES {
+                return Err(self.client.failed("a line of the answer is too long"));
+            }
+            match self.client.in_time(self.response.chunk()).await? {
+                Some(chunk) => self.unread.extend_from_slice(&chunk),
+                None if searched == 0 => return Ok(None),
+                None => return Ok(Some(std::mem::take(&mut self.unread))),
+            }
+        }
     }
 }

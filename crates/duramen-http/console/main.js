@@ -18,6 +18,7 @@ const SECTIONS = [
   ["nodes", "Nodes", "n"],
   ["partitions", "Partitions", "p"],
   ["explain", "Explain", "e"],
+  ["trace", "Trace", "f"],
   ["users", "Users", "u"],
 ];
 

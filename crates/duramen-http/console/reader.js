@@ -9,7 +9,7 @@ export const RECORDS_MAX = 10_000;
 /** Records that a tail keeps. The node sends no more than these at a time, and counts the others. */
 export const TAIL_RECORDS = 100;
 
-/** Yields the parsed lines of each chunk of a response. @param {Response} response @returns {AsyncGenerator<import("./types").Line[]>} */
+/** Yields the parsed lines of each chunk of a response. @param {Response} response @returns {AsyncGenerator<unknown[]>} */
 export async function* jsonLines(response) {
   const chunks = /** @type {ReadableStream} */ (response.body).pipeThrough(new TextDecoderStream()).getReader();
   let rest = "";
@@ -89,7 +89,7 @@ export class Reader {
     const pending = [];
     for await (const lines of jsonLines(response)) {
       if (signal.aborted) return;
-      for (const line of lines) {
+      for (const line of /** @type {import("./types").Line[]} */ (lines)) {
         if ("offset" in line) {
           pending.push(line);
           continue;

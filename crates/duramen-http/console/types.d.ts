@@ -38,6 +38,10 @@ export type Subject = Schemas["Subject"];
 export type Topic = Schemas["TopicJson"];
 export type TopicHistory = Schemas["TopicHistory"];
 export type TopicRow = Schemas["TopicRow"];
+export type Trace = Schemas["TraceJson"];
+export type TraceLine = Schemas["TraceLine"] | Schemas["TraceFailure"];
+export type TraceProgress = Schemas["TraceProgress"];
+export type TracedMessage = Schemas["TracedMessage"];
 export type User = Schemas["UserRow"];
 
 export type History = ClusterHistory | GroupHistory | QueueHistory | TopicHistory;

@@ -118,6 +118,7 @@ const ICONS = {
   nodes: "M2 2.5h12v4.5H2zM2 9h12v4.5H2zM4.5 4.75h.1M4.5 11.25h.1",
   partitions: "M2.5 2.5h4v4h-4zM9.5 2.5h4v4h-4zM2.5 9.5h4v4h-4zM9.5 9.5h4v4h-4z",
   explain: `${CIRCLE}M6.2 6.3c.2-2.2 3.7-2 3.7 0C9.9 7.7 8 7.6 8 9M8 11.3v.1`,
+  trace: "M2 3h7M4 3v10h3M4 8h3M9.5 8H14M9.5 13H14",
   users: "M8 1.5l5.5 2v4c0 4-3 6-5.5 7c-2.5-1-5.5-3-5.5-7v-4z",
   clock: `${CIRCLE}M8 4.5V8l2.5 1.5`,
   keys: "M1.5 4h13v8h-13zM4.5 6.5h.1M8 6.5h.1M11.5 6.5h.1M5 9.5h6",

@@ -93,6 +93,16 @@ pub const SEARCH_SECONDS: u64 = 10;
 /// Duration of a search. A longer one continues at its `position`.
 pub const SEARCH_SECONDS_MAX: u64 = 60;
 
+/// Stored bytes that a trace reads, if the request has no `max_bytes`.
+pub const TRACE_BYTES: u64 = 4 << 30;
+/// Messages of a trace. A page cannot show many more.
+pub const TRACE_MESSAGES: usize = 1_000;
+/// Questions of a trace to queues. Each reads a part of a partition's log.
+pub const TRACE_FATES: usize = 2_000;
+/// Gaps that a trace names. A lost node can affect every partition.
+pub const TRACE_GAPS: usize = 20;
+/// Size of a trace's id, and of each text that it shows.
+pub const TRACE_TEXT_BYTES: usize = 512;
 /// Threads that examine records, so that searches leave most of the CPU to producers and consumers.
 pub const SEARCH_THREADS: usize = 2;
 

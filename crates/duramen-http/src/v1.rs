@@ -25,6 +25,7 @@ mod session;
 mod tier;
 mod time;
 mod topics;
+mod trace;
 mod transactions;
 
 use std::sync::Arc;
@@ -151,6 +152,7 @@ fn routes() -> Vec<Route> {
         route("POST /v1/groups/{group}/reset", reset::post, "Plans or applies a reset of offsets"),
         route("DELETE /v1/groups/{group}/members/{member}", groups::remove_member, "Removes a member"),
         route("GET /v1/explain", explain::get, "Says why a group has not received a record"),
+        route("GET /v1/trace", trace::get, "Follows a conversation through all topics and queues"),
         route("GET /v1/queues", queues::list, "Lists the queues"),
         route("GET /v1/queues/{queue}", queues::get, "Describes a queue"),
         route("POST /v1/queues", queues::change::create, "Creates a queue"),

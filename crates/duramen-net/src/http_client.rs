@@ -65,4 +65,13 @@ impl HttpResponse {
     pub async fn read(self, bytes_max: usize) -> Result<Bytes, HttpError> {
         Ok(Limited::new(self.body, bytes_max).collect().await?.to_bytes())
     }
+
+    /// Reads the next part of the body. Returns `None` at its end.
+    ///
+    /// # Errors
+    /// If the connection fails.
+    pub async fn chunk(&mut self) -> Result<Option<Bytes>, HttpError> {
+        let frame = self.body.frame().await.transpose()?;
+        Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
+    }
 }

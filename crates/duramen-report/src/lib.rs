@@ -10,5 +10,6 @@ pub mod objects;
 pub mod session;
 pub mod shell;
 pub mod tier;
+pub mod trace;
 
 pub use duramen_types::time;

@@ -101,6 +101,8 @@ pub(crate) enum Command {
     Doctor(duramen_cli::DoctorArgs),
     /// Say why a consumer group has not received a record
     Explain(duramen_cli::ExplainArgs),
+    /// Follow a conversation through all topics and queues
+    Trace(duramen_cli::TraceArgs),
     /// Watch rates, lag, leaders and disks
     Top(duramen_cli::TopArgs),
     /// Save the servers and credentials of clusters under names
@@ -166,6 +168,7 @@ impl Command {
             Self::Schema(command) => command.run(context).await,
             Self::Doctor(args) => args.run(context).await,
             Self::Explain(args) => args.run(context).await,
+            Self::Trace(args) => args.run(context).await,
             Self::Top(args) => args.run(context).await,
             Self::Profile(command) => command.run(context).await,
             Self::Certs(command) => command.run(context).await,

@@ -7,8 +7,8 @@ use crate::ConsumerRecord;
 
 pub(crate) const CONVERSATION: &str = "duramen-conversation";
 const CAUSE: &str = "duramen-cause";
-const TRACE_PARENT: &str = "traceparent";
-const TRACE_STATE: &str = "tracestate";
+pub(crate) const TRACE_PARENT: &str = "traceparent";
+pub(crate) const TRACE_STATE: &str = "tracestate";
 
 /// What the outputs and the reply of a message inherit.
 #[derive(Debug)]

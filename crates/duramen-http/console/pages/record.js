@@ -45,10 +45,14 @@ export function drawRecord(record, download) {
       ([name, text, encoding]) =>
         /** @type {[Node, Node]} */ ([preview({ text: name }), preview({ text, encoding }, FIELD_CHARS)]),
     );
+  const conversation = headers.findLast(([name, , encoding]) => name === "duramen-conversation" && !encoding)?.[1];
   return html`${facts([
     ["Key", html`<span class="key">${preview(keyOf(record), FIELD_CHARS)}</span>`],
     ["Timestamp", time(record.timestamp, true)],
     record.value_bytes != null && ["Size of the value", counted(record.value_bytes, "byte")],
+    conversation
+      ? ["Conversation", html`<a href=${route(["trace"], { id: conversation })}>Trace its conversation</a>`]
+      : false,
     record.decoded ? ["Schema", schemaLink(record.decoded)] : false,
     record.decoded_key ? ["Schema of the key", schemaLink(record.decoded_key)] : false,
   ])}${headers.length > 0 && section("Headers", [facts(rows), headers.length > HEADERS_MAX && html`<p class="muted">${count(headers.length - HEADERS_MAX)} more are not shown.</p>`])}

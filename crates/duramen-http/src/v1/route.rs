@@ -210,6 +210,15 @@ impl<T: Serialize + JsonSchema> Output for T {
     }
 }
 
+/// Returns a response that is sent while it is produced.
+pub(super) fn streamed(kind: &'static str, body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    // Otherwise, nginx holds the lines back.
+    response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
+    response
+}
+
 /// Charges a response to the connection until it is sent.
 fn respond(context: &Context, kind: &'static str, bytes: Bytes) -> Reply<Response<Body>> {
     let charge = context.account.take_now(bytes.len());

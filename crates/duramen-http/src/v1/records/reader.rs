@@ -15,8 +15,7 @@ use duramen_metadata::Topic;
 use duramen_report::objects::ErrorJson;
 use duramen_types::ErrorKind;
 use futures::{StreamExt as _, stream};
-use http::header::CONTENT_TYPE;
-use http::{HeaderValue, Response};
+use http::Response;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -27,7 +26,7 @@ use super::format::{Decoders, RecordJson, Size};
 use super::search::Search;
 use crate::limits;
 use crate::v1::offsets::select;
-use crate::v1::route::{Output, Reply};
+use crate::v1::route::{Output, Reply, streamed};
 use crate::v1::{ApiError, Context};
 
 /// Output after which the reader waits for its client.
@@ -345,12 +344,7 @@ impl Output for Reader {
         // A step runs to its end before its output is offered, so a stalled client holds no thread.
         let steps =
             stream::unfold(Some(self), async |reader: Option<Self>| Some(reader?.step().await));
-        let mut response =
-            Response::new(Body::from_stream(steps.flat_map(stream::iter).map(Ok::<_, Infallible>)));
-        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
-        // Otherwise, nginx holds the lines back.
-        response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
-        Ok(response)
+        Ok(streamed(kind, Body::from_stream(steps.flat_map(stream::iter).map(Ok::<_, Infallible>))))
     }
 
     fn describe(generator: &mut SchemaGenerator) -> Value {

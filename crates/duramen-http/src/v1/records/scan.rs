@@ -1,7 +1,8 @@
 //! Fetches records from any node, and examines them outside the async threads.
 
 use duramen_broker::{
-    BrokerError, FetchLimits, PlainRecord, PlainRecords, Position, PrivateBatches,
+    BrokerError, FetchLimits, Fetched, PartitionName, PlainRecord, PlainRecords, Position,
+    PrivateBatches,
 };
 use duramen_env::Tasks;
 use duramen_metadata::Topic;
@@ -39,28 +40,36 @@ impl Thread {
     }
 }
 
-/// Returns the records of about `bytes` from an offset, without waiting for new ones. The fetched
-/// bytes count against the caller's quota, whether or not their records are sent.
+/// Returns the batches of about `bytes` from an offset, without waiting for new ones. They count
+/// against the caller's quota, whether or not their records are sent.
+pub(in crate::v1) async fn fetch_batches(
+    context: &Context,
+    name: &PartitionName,
+    offset: Offset,
+    bytes: usize,
+) -> Result<Fetched, BrokerError> {
+    let Context { broker, session, .. } = context;
+    let wanted = FetchLimits { bytes_max: bytes as u64, ..FetchLimits::default() };
+    let start = (name, Position::Offset(offset));
+    // With the connection's account, a large batch would wait for the memory of its own read.
+    let account = Account::open(broker.client_memory());
+    let fetching =
+        broker.log().fetch_anywhere(session, start, wanted, PrivateBatches::Hidden, &account);
+    let fetched = tokio::time::timeout(limits::WORK_TIMEOUT, fetching).await;
+    fetched.map_err(|_| BrokerError::Deadline(limits::WORK_TIMEOUT))?
+}
+
+/// Like [`fetch_batches`], but returns their records.
 pub(in crate::v1) async fn fetch(
     context: &Context,
     (topic, partition): (&Topic, u32),
     offset: u64,
     bytes: usize,
 ) -> Result<(PlainRecords, Thread), BrokerError> {
-    let Context { broker, session, .. } = context;
-
     let name = partition_name(&topic.name, topic.id, partition);
-    let wanted = FetchLimits { bytes_max: bytes as u64, ..FetchLimits::default() };
-    let start = (&name, Position::Offset(Offset::new(offset)));
-    // With the connection's account, a large batch would wait for the memory of its own read.
-    let account = Account::open(broker.client_memory());
-    let fetching =
-        broker.log().fetch_anywhere(session, start, wanted, PrivateBatches::Hidden, &account);
-    let fetched = tokio::time::timeout(limits::WORK_TIMEOUT, fetching).await;
-    let fetched = fetched.map_err(|_| BrokerError::Deadline(limits::WORK_TIMEOUT))??;
-
+    let fetched = fetch_batches(context, &name, Offset::new(offset), bytes).await?;
     let thread = Thread::reserve(context).await;
-    Ok((broker.log().plain_records(&fetched).await?, thread))
+    Ok((context.broker.log().plain_records(&fetched).await?, thread))
 }
 
 /// Returns the record at an offset. Compaction and transactions leave offsets without one.

@@ -1,0 +1,68 @@
+//! What a trace has found so far. It outlasts a search that is cut off.
+
+use std::collections::BTreeSet;
+use std::sync::Mutex;
+
+use duramen_env::panics::lock;
+use duramen_report::trace::TraceProgress;
+
+use super::matching::Match;
+use crate::limits;
+
+#[derive(Default)]
+pub(super) struct Findings(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    progress: TraceProgress,
+    matches: Vec<Match>,
+    /// The limits that were reached. Other gaps must not displace them.
+    stops: Vec<String>,
+    gaps: BTreeSet<String>,
+    has_more_gaps: bool,
+}
+
+impl Findings {
+    pub(super) fn progress(&self) -> TraceProgress {
+        lock(&self.0).progress
+    }
+
+    pub(super) fn set_topics(&self, topics: usize) {
+        lock(&self.0).progress.topics = topics as u64;
+    }
+
+    pub(super) fn add_read(&self, records: u64, bytes: usize, matches: Vec<Match>) {
+        let state = &mut *lock(&self.0);
+        state.progress.records = state.progress.records.saturating_add(records);
+        state.progress.bytes = state.progress.bytes.saturating_add(bytes as u64);
+        state.progress.found += matches.len() as u64;
+        state.matches.extend(matches);
+        state.matches.truncate(limits::TRACE_MESSAGES);
+    }
+
+    pub(super) fn take_matches(&self) -> Vec<Match> {
+        std::mem::take(&mut lock(&self.0).matches)
+    }
+
+    pub(super) fn add_stop(&self, text: String) {
+        lock(&self.0).stops.push(text);
+    }
+
+    pub(super) fn add_gap(&self, text: String) {
+        let state = &mut *lock(&self.0);
+        if state.gaps.len() < limits::TRACE_GAPS {
+            state.gaps.insert(text);
+        } else if !state.gaps.contains(&text) {
+            state.has_more_gaps = true;
+        }
+    }
+
+    pub(super) fn gaps(&self) -> Vec<String> {
+        let state = lock(&self.0);
+        let mut all: Vec<String> = state.stops.iter().chain(&state.gaps).cloned().collect();
+        if state.has_more_gaps {
+            all.push("there are further gaps".to_owned());
+        }
+        all
+    }
+}
