@@ -173,7 +173,9 @@ pub enum Refusal {
     #[error("the queue does not exist")]
     UnknownQueue,
     /// There would be too many queues, or too many topics in one.
-    #[error("a cluster has at most {QUEUES_MAX} queues of at most {QUEUE_TOPICS_MAX} topics each")]
+    #[error(
+        "a cluster has at most {QUEUES_MAX} queues of at most {QUEUE_TOPICS_MAX} topics each, or one with sessions"
+    )]
     QueueLimit,
     /// The labels of a topic, of a queue or of the cluster would be too large.
     #[error(

@@ -12,7 +12,7 @@ use duramen_node::try_catch_up;
 use duramen_queue::keys;
 use duramen_queue::{Policy, Setting};
 use duramen_topology::names::EXCHANGE_PREFIX;
-use duramen_types::{FeatureLevel, QueueId, label};
+use duramen_types::{FeatureLevel, QueueId, TopicId, label};
 
 use super::courier::{Duty, needs_courier};
 use super::lifetime::note_definition;
@@ -359,7 +359,9 @@ impl Queues {
             local.metadata().state().require(FeatureLevel::TWELVE)?;
         }
         if policy.has_sessions {
-            if before.topics.keys().any(|id| !queue.topics.contains_key(id)) {
+            // Below feature level 14, concurrent changes could give it several.
+            let had_one = before.topics.len() == 1;
+            if had_one && before.topics.keys().any(|id| !queue.topics.contains_key(id)) {
                 return Err(BrokerError::invalid(
                     "topics",
                     "cannot be removed from a queue with sessions",
@@ -446,6 +448,22 @@ impl Queues {
         let mut queues: Vec<_> = local.metadata().state().queues().iter().cloned().collect();
         queues.retain(|it| session.allows(Operation::Describe, Resource::Queue(&it.name)));
         Ok(queues)
+    }
+
+    /// Like [`Self::known_queues`], for the queues that read a topic.
+    ///
+    /// # Errors
+    /// [`BrokerError`] if the caller has no identity or the node is not ready.
+    pub fn known_queues_of(
+        &self,
+        session: &Session,
+        topic: TopicId,
+    ) -> Result<Vec<Arc<Queue>>, BrokerError> {
+        let state = self.gate.admit_user(session)?.metadata().state().clone();
+        let queues = state.queues().of_topic(topic).map(|(_, queue)| Arc::clone(queue));
+        Ok(queues
+            .filter(|it| session.allows(Operation::Describe, Resource::Queue(&it.name)))
+            .collect())
     }
 }
 

@@ -46,7 +46,7 @@ impl OpenQueue<'_> {
         if !SESSIONS.is(&self.queue.settings, &"on") {
             return Err(BrokerError::invalid("queue", "needs the setting sessions=on for a state"));
         }
-        Ok(())
+        check_partitions(&self.local.metadata().state(), &self.queue)
     }
 
     /// Returns the partitions of a queue with sessions in their order. There is at least one.

@@ -8,14 +8,19 @@ use super::State;
 use crate::command::NewPartitions;
 use crate::limits::{PARTITIONS_MAX, PREFERRED_LEADERS_MAX};
 use crate::outcome::{Outcome, Refusal};
+use crate::queue::Queue;
 use crate::topic::Partition;
+
+pub(super) fn has_sessions(queue: &Queue) -> bool {
+    queue.settings.get("sessions").is_some_and(|it| it == "on")
+}
 
 impl State {
     /// Whether a queue with sessions reads a topic.
     #[must_use]
     pub fn has_sessions(&self, topic: TopicId) -> bool {
         let mut queues = self.queues().of_topic(topic);
-        queues.any(|(_, queue)| queue.settings.get("sessions").is_some_and(|it| it == "on"))
+        queues.any(|(_, queue)| has_sessions(queue))
     }
 
     pub(super) fn prefer_leaders(&mut self, leaders: &[(TopicPartition, NodeId)]) -> Outcome {

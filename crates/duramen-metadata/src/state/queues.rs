@@ -87,6 +87,11 @@ impl State {
         if self.level >= FeatureLevel::FOURTEEN {
             crate::aliases::complete(self, &mut queue, &before, change);
         }
+        // The node that proposes checks this too, but two changes can cross.
+        let is_shared = crate::state::partitions::has_sessions(&queue) && queue.topics.len() > 1;
+        if self.level >= FeatureLevel::FOURTEEN && is_shared {
+            return Err(Refusal::QueueLimit);
+        }
         queue.owners.update(change, &queue.settings);
         Ok(queue)
     }

@@ -142,3 +142,15 @@ fn topic_of_a_queue_with_sessions_gets_no_partitions_from_level_fourteen() {
         assert_eq!(log.state.topic("jobs").unwrap().partitions.len(), count);
     }
 }
+
+#[test]
+fn crossing_changes_give_a_queue_with_sessions_no_second_topic() {
+    let sessions = change("sessions=on");
+    let topic = QueueChange { topics: vec![(topic_id(2), 1)], ..change("lease=5s") };
+    for [first, second] in [[&sessions, &topic], [&topic, &sessions]] {
+        let mut log = with_queue(FeatureLevel::FOURTEEN, "lease=5s");
+        log.apply(Command::CreateTopic(new_topic("other", 2, &[1])));
+        apply(&mut log, Command::AlterQueue(first.clone()));
+        assert_eq!(log.refused(Command::AlterQueue(second.clone())), Refusal::QueueLimit);
+    }
+}
