@@ -92,14 +92,15 @@ class OutboxCases:
         write(database, full, "1")
         drain(client, database)
         write(database, topic, "before")
+        write(database, f"{topic}.unknown", "its retries must not delay the others")
         write(database, full, "2", "3")
         write(database, topic, "after")
-        with relaying(client, database):
-            wait_for_rows(database, 2)
-            [(error,)] = query(database, "SELECT error FROM duramen_outbox WHERE error IS NOT NULL")
+        with relaying(client, database, retry_interval=3600):
+            wait_for_rows(database, 3)
+            [(error,)] = query(database, "SELECT error FROM duramen_outbox WHERE holds = 'full topic'")
             assert "full" in error and values(client, topic) == ["before", "after"]
             client.admin.delete_queue(full)
-            wait_for_rows(database)
+            wait_for_rows(database, 1)
         assert values(client, full) == ["1", "2", "3"]
 
     def test_unknown_topic_costs_one_failure_for_all_its_keys(self, client, database, topic):

@@ -139,9 +139,9 @@ impl Failure {
         }
     }
 
-    /// Whether a queue or a node is full.
+    /// Whether a queue is full.
     pub(crate) fn lacks_room(&self) -> bool {
-        matches!(self, Self::Refused(it) if it.code() == ErrorCode::Overloaded && !it.throttled)
+        matches!(self, Self::Refused(it) if it.queue_full)
     }
 
     /// Converts the failure to the error for the caller.

@@ -83,7 +83,7 @@ impl Attempts {
         }
     }
 
-    /// With `false`, the call ends if a queue or a node is full. It still waits for a quota.
+    /// With `false`, the call ends if a queue is full.
     pub(crate) const fn wait_for_room(mut self, waits: bool) -> Self {
         self.waits_for_room = waits;
         self

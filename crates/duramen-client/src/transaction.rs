@@ -107,7 +107,7 @@ impl Client {
 }
 
 impl TransactionalProducer {
-    /// With `false`, the transactions of this handle fail at once with `OVERLOADED` if a queue or a node
+    /// With `false`, the transactions of this handle fail at once with `OVERLOADED` if a queue
     /// is full. By default, they wait, and hold back the readers of their other topics.
     #[must_use]
     pub fn wait_for_room(self, waits: bool) -> Self {

@@ -35,6 +35,7 @@ pub(crate) fn to_wire(error: &BrokerError) -> v1::Error {
         code: error.code().into(),
         message: error.describe(),
         retry_after_ms: u32::try_from(error.retry_after().as_millis()).unwrap_or(u32::MAX),
+        queue_full: matches!(error, BrokerError::QueueFull),
         throttled: matches!(error, BrokerError::Throttled(_)),
         ..v1::Error::default()
     };

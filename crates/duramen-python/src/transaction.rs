@@ -58,7 +58,7 @@ impl TransactionalProducer {
 #[pymethods]
 impl TransactionalProducer {
     /// Begins a transaction. If one is open, waits for its end, for at most `request_timeout`.
-    /// Without `wait_for_room`, it fails at once with the code `OVERLOADED` if a queue or a node is full.
+    /// Without `wait_for_room`, it fails at once with the code `OVERLOADED` if a queue is full.
     #[pyo3(signature = (*, wait_for_room=true))]
     fn begin(&self, wait_for_room: bool) -> PyResult<Call> {
         let opened = Arc::clone(self.0.get()?);

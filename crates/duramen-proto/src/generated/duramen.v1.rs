@@ -34,6 +34,9 @@ pub struct Error {
     /// Set with OVERLOADED if the cause is a quota of the caller.
     #[prost(bool, tag = "9")]
     pub throttled: bool,
+    /// Set with OVERLOADED if a queue of the partition has reached its maximum length.
+    #[prost(bool, tag = "10")]
+    pub queue_full: bool,
 }
 /// A node, with the addresses that clients use.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3635,10 +3638,12 @@ pub enum SettleResult {
     Accepted = 1,
     /// The message had ended before, perhaps by an earlier attempt of this call. Nothing changed.
     AlreadyEnded = 2,
-    /// The message was returned, leased again or reset in the meantime. Nothing changed.
+    /// The message was returned, leased again or reset in the meantime. Nothing changed. A step without
+    /// a lock also gets this if its state has no room, and counts as a failed attempt.
     LeaseLost = 3,
     /// The partition cannot take more outputs or replies now, or they must wait for an earlier message
-    /// of the series. Nothing changed: try again later.
+    /// of the series. A step under a lock may also wait for an earlier one, or for room for its state.
+    /// Nothing changed: try again later.
     OutboxFull = 4,
 }
 impl SettleResult {

@@ -13,6 +13,7 @@ _POSTGRES = [
   created_at timestamptz NOT NULL DEFAULT now(),
   batch bigint,
   error text,
+  holds text,
   failed_at double precision
 )""",
     # The lock lasts until the commit is visible. So the ids of one key are in commit order.
@@ -41,6 +42,7 @@ _SQLITE = [
   created_at TEXT NOT NULL DEFAULT CURRENT_TIMESTAMP,
   batch INTEGER,
   error TEXT,
+  holds TEXT,
   failed_at REAL
 )""",
     'CREATE INDEX "{table}_held" ON "{table}" (topic, CAST(key AS BLOB)) WHERE error IS NOT NULL',

@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from ._blocking import Client, TransactionalProducer
 from ._common import log
 from ._outbox_rows import to_message
-from ._outbox_table import PREFIX, WHOLE_TOPIC, OutboxTable
+from ._outbox_table import PREFIX, Holds, OutboxTable
 from .errors import DeniedError, DuramenError, InvalidError, NotFoundError, RecordTooLargeError, RetryableError
 
 _BATCH_ROWS = 500
@@ -24,7 +24,7 @@ _ROW_BYTES = 64 << 20
 # The partitions of the topic `PREFIX`, whose offsets hold the last batch and the start of the last term.
 _BATCH = 0
 _TERM = 1
-# The code for a full queue or node. Its workers may make room at any moment, so the next attempt comes soon.
+# The code for a full queue. Its workers may make room at any moment, so the next attempt comes soon.
 _FULL = "OVERLOADED"
 _FULL_RETRY_SECONDS = 1.0
 
@@ -40,7 +40,8 @@ class Sender:
         self._name = name
         self._label = label
         self._retry_interval = retry_interval
-        self._retry_at = 0.0
+        # For the rows of full queues, and for the others.
+        self._retry_at = {True: 0.0, False: 0.0}
         self._limit = _BATCH_ROWS
 
     def begin_small(self) -> None:
@@ -81,7 +82,7 @@ class Sender:
 
     def step(self) -> bool:
         """Sends a batch, and retries a failed row if that is due. Returns `False` if there was nothing to do."""
-        is_busy = self._retry()
+        is_busy = self._retry(is_full=True) | self._retry(is_full=False)
         rows = _within_bytes(self._table.ready(self._limit))
         if not rows:
             return is_busy
@@ -92,15 +93,15 @@ class Sender:
             self._limit = max(len(rows) // 2, 1)
         return True
 
-    def _retry(self) -> bool:
+    def _retry(self, *, is_full: bool) -> bool:
         """Tries one failed row, so that any number of them leaves time for the others. After a success, the next one is due at once."""
-        if time.monotonic() < self._retry_at:
+        if time.monotonic() < self._retry_at[is_full]:
             return False
-        rows = self._table.oldest_failure()
-        self._retry_at = time.monotonic() + self._retry_interval
+        rows = self._table.oldest_failure(is_full=is_full)
         if rows and self._send(rows):
-            self._retry_at = 0.0
             return True
+        interval = min(self._retry_interval, _FULL_RETRY_SECONDS) if is_full else self._retry_interval
+        self._retry_at[is_full] = time.monotonic() + interval
         return False
 
     def _send(self, rows: Sequence[tuple[int, int]]) -> bool:
@@ -118,17 +119,19 @@ class Sender:
         elif len(rows) > 1:
             self._table.free()
         else:
-            # `repr` escapes the characters that a database would reject.
-            cause = repr(rejection)[:1000]
-            held = "key"
-            if isinstance(rejection, DeniedError) or rejection.code in ("UNKNOWN_TOPIC", _FULL):
-                held = "topic"
-                cause = WHOLE_TOPIC + cause
-            if rejection.code == _FULL:
-                self._retry_at = min(self._retry_at, time.monotonic() + _FULL_RETRY_SECONDS)
-            self._table.fail(first_id, cause)
-            log.error("%s: row %d cannot be sent, and holds back the later rows of its %s: %s", self._label, first_id, held, cause)
+            self._fail(first_id, rejection)
         return rejection is None
+
+    def _fail(self, row_id: int, rejection: DuramenError) -> None:
+        holds: Holds = "key"
+        if rejection.code == _FULL:
+            holds = "full topic"
+        elif isinstance(rejection, DeniedError) or rejection.code == "UNKNOWN_TOPIC":
+            holds = "topic"
+        # `repr` escapes the characters that a database would reject.
+        cause = repr(rejection)[:1000]
+        self._table.fail(row_id, cause, holds)
+        log.error("%s: row %d cannot be sent, and holds back the later rows of its %s: %s", self._label, row_id, holds, cause)
 
     def _commit(self, batch: int) -> DuramenError | None:
         """Returns the error if a record was rejected; the batch is then certainly not stored. Raises all other errors."""

@@ -2,15 +2,15 @@
 
 import secrets
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Literal, NamedTuple, TypeAlias
 
 from ._database import Database, Link
 from ._outbox_rows import Row
 
 # The topic for the numbers of batches has this name, and the groups and transactional ids begin with it.
 PREFIX = "duramen-outbox"
-# An error that begins with this holds back all rows of its topic.
-WHOLE_TOPIC = "topic: "
+# What a failed row holds back: the later rows of its key, or all rows of a topic that is refused or full.
+Holds: TypeAlias = Literal["key", "topic", "full topic"]
 
 
 class LeaseLostError(Exception):
@@ -74,12 +74,13 @@ class OutboxTable:
         """Returns the ids and sizes of the oldest rows that no failed row holds back."""
         same_key = f"failed.topic = message.topic AND {self._bytes.format('failed.key')} = {self._bytes.format('message.key')}"
         is_held = f"EXISTS (SELECT 1 FROM {self._rows} AS failed WHERE failed.error IS NOT NULL AND {same_key} AND failed.id < message.id)"
-        held_topics = f"SELECT topic FROM {self._rows} WHERE error IS NOT NULL AND substr(error, 1, {len(WHOLE_TOPIC)}) = '{WHOLE_TOPIC}'"
+        held_topics = f"SELECT topic FROM {self._rows} WHERE error IS NOT NULL AND holds <> 'key'"
         return self._sizes(f"error IS NULL AND topic NOT IN ({held_topics}) AND NOT {is_held} ORDER BY id LIMIT {limit}")
 
-    def oldest_failure(self) -> list[tuple[int, int]]:
+    def oldest_failure(self, *, is_full: bool) -> list[tuple[int, int]]:
         """Returns the id and size of the failed row that was not tried for the longest time. It is the first row of its key."""
-        return self._sizes("error IS NOT NULL ORDER BY failed_at LIMIT 1")
+        comparison = "=" if is_full else "<>"
+        return self._sizes(f"error IS NOT NULL AND coalesce(holds, 'key') {comparison} 'full topic' ORDER BY failed_at LIMIT 1")
 
     def _sizes(self, condition: str) -> list[tuple[int, int]]:
         size = " + ".join(f"coalesce(CAST({self._length.format(column)} AS bigint), 0)" for column in ["key", "value", "headers"])
@@ -115,11 +116,11 @@ class OutboxTable:
             self._hold()
             self._free()
 
-    def fail(self, row_id: int, error: str) -> None:
-        """Marks a row that was certainly not stored, so that it holds back its key."""
+    def fail(self, row_id: int, error: str, holds: Holds) -> None:
+        """Marks a row that was certainly not stored, so that it holds back others."""
         with self._link.transaction():
             self._hold()
-            self._link.execute(f"UPDATE {self._rows} SET batch = NULL, error = ?, failed_at = {self._now} WHERE id = ?", error, row_id)
+            self._link.execute(f"UPDATE {self._rows} SET batch = NULL, error = ?, holds = ?, failed_at = {self._now} WHERE id = ?", error, holds, row_id)
 
     def _free(self) -> int:
         return len(self._link.execute(f"UPDATE {self._rows} SET batch = NULL WHERE batch IS NOT NULL RETURNING id"))
