@@ -251,6 +251,17 @@ def test_queue_that_loses_its_dead_letter_topic_is_named(old, new):
     assert "duramen queue alter jobs --set 'dead.letters=dlq'" in new.notes
 
 
+def test_queue_with_sessions_that_reads_another_topic_stops_a_restore_at_once(old):
+    old.create("carts", "other")
+    old("queue create carts --topic carts --set sessions=on")
+    old("backup dir")
+    old("topic delete carts --yes")
+    old("queue alter carts --topic other")
+    old("restore dir --topic carts", code=1)
+    assert "has sessions, and reads another topic" in old.notes
+    old("backup dir")
+
+
 def test_amqp_exchanges_route_after_a_restore(tmp_path):
     def connect(servers):
         return pika.BlockingConnection(pika.ConnectionParameters(HOST, servers.port(2, GRPC)))

@@ -124,6 +124,15 @@ pub(super) fn select(
                 )));
             }
             queue.topics.retain(|topic, _| !own.topics.contains_key(topic));
+            if !queue.topics.is_empty()
+                && !own.topics.is_empty()
+                && own.settings.get("sessions").is_some_and(|it| it == "on")
+            {
+                return Err(CliError::Failed(format!(
+                    "queue {name:?} has sessions, and reads another topic now: delete it, or add \
+                     --no-queues"
+                )));
+            }
             extended_queues.extend((!queue.topics.is_empty()).then_some(queue));
             continue;
         }
