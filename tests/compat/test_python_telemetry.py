@@ -57,16 +57,19 @@ def test_spans_connect_a_send_with_its_attempts_and_their_outputs(cluster, name,
         with client.worker(name, max_messages=2) as worker:
             worker.run(telemetry.traced(handle, tracer))
         with client.consumer(out) as consumer:
-            parents = [parent(record.headers) for _, record in zip(range(4), consumer, strict=False)]
+            outputs = [record for _, record in zip(range(4), consumer, strict=False)]
 
     send, failed, done = spans.get_finished_spans()
     assert (send.name, send.kind, done.name, done.kind) == (f"send {name}", SpanKind.PRODUCER, f"process {name}", SpanKind.CONSUMER)
     assert failed.parent.span_id == done.parent.span_id == send.context.span_id
     assert (failed.status.status_code, done.status.status_code) == (StatusCode.ERROR, StatusCode.UNSET)
     own = done.context.span_id
-    assert parents == [own, own, 0xB7AD6B7169203331, own]
-    [(row,)] = db.execute("SELECT headers FROM duramen_outbox")
-    assert parent([(name, value.encode()) for name, value in json.loads(row)]) == own
+    assert {it.header("duramen-cause") for it in outputs} == {f"{name}/0/0".encode()}
+    assert [parent(it.headers) for it in outputs] == [own, own, 0xB7AD6B7169203331, own]
+    with telemetry.sending(out, tracer):
+        outbox.send(db, out, "outside a handler")
+    rows = [[(name, value.encode()) for name, value in json.loads(row)] for (row,) in db.execute("SELECT headers FROM duramen_outbox")]
+    assert [parent(it) for it in rows] == [own, spans.get_finished_spans()[-1].context.span_id]
 
 
 def test_step_of_a_saga_keeps_its_state_and_its_timeout(tracer, spans, monkeypatch):

@@ -10,13 +10,14 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::future::{Ready, ready};
 
 use bytes::Bytes;
 use duramen_types::Timestamp;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::queue::lineage::{CONVERSATION, Lineage, header};
+use crate::queue::lineage::{CONVERSATION, Lineage};
 use crate::{
     ClientError, ConsumerRecord, HandlerError, Message, ProducerRecord, Queue, Settled,
     WorkOptions, Worker,
@@ -112,11 +113,19 @@ impl<S: Serialize + DeserializeOwned + 'static> Saga<S> {
     /// # Errors
     /// Those of [`Queue::work`].
     pub fn work(self, queue: &Queue, options: WorkOptions) -> Result<Worker, ClientError> {
+        queue.clone().with_state().work(options, self.into_handler(queue))
+    }
+
+    /// Returns the handler for a worker of `queue.with_state()`, so that it can be wrapped, as for spans.
+    pub fn into_handler(
+        self,
+        queue: &Queue,
+    ) -> impl Fn(Message) -> Ready<Result<Settled, HandlerError>> + Send + Sync + use<S> {
         let env = queue.cluster.env.clone();
-        queue.clone().with_state().work(options, move |message: Message| {
+        move |message: Message| {
             let stored = message.state().cloned();
-            std::future::ready(self.handle(message.record, stored.as_deref(), env.clock.now()))
-        })
+            ready(self.handle(message.record, stored.as_deref(), env.clock.now()))
+        }
     }
 
     fn handle(
@@ -126,14 +135,14 @@ impl<S: Serialize + DeserializeOwned + 'static> Saga<S> {
         now: Timestamp,
     ) -> Result<Settled, HandlerError> {
         let Stored { state, mut timeouts } = Stored::parse(stored)?;
-        let kind = header(&record, TYPE).ok_or("the message has no header `type`")?;
+        let kind = record.header(TYPE).ok_or("the message has no header `type`")?;
         let kind = String::from_utf8_lossy(kind).into_owned();
-        if let Some(mark) = header(&record, TIMEOUT) {
+        if let Some(mark) = record.header(TIMEOUT) {
             let pending = timeouts.remove(&kind);
             if pending.is_none_or(|it| it.mark() != *mark) {
                 return Ok(Settled::done());
             }
-            if header(&record, DELAY).is_some() {
+            if record.header(DELAY).is_some() {
                 let ConsumerRecord { topic, key, mut headers, .. } = record;
                 headers.retain(|it| it.key != DELAY);
                 let due = ProducerRecord { key, headers, ..ProducerRecord::default() };
@@ -141,7 +150,7 @@ impl<S: Serialize + DeserializeOwned + 'static> Saga<S> {
             }
         }
         let key = record.key.clone().unwrap_or_default();
-        let lineage = Lineage::within(header(&record, CONVERSATION).unwrap_or(&key), &record);
+        let lineage = Lineage::within(record.header(CONVERSATION).unwrap_or(&key), &record);
         let topic = record.topic.to_string();
         let offset = record.offset.get();
 
@@ -157,6 +166,7 @@ impl<S: Serialize + DeserializeOwned + 'static> Saga<S> {
                 timeouts.remove(&name);
                 continue;
             };
+            // A timeout without a handler must fail now, not when it is due.
             self.handler(&name)?;
             let delay_ms = i64::try_from(delay.as_millis()).unwrap_or(i64::MAX);
             let pending = Pending { due: now.as_millis().saturating_add(delay_ms), offset };

@@ -23,7 +23,7 @@ use opentelemetry::trace::{
 use opentelemetry::{Context, KeyValue};
 
 use crate::handler::{HandlerError, error_text};
-use crate::queue::lineage::{CONVERSATION, TRACE_PARENT, TRACE_STATE, header};
+use crate::queue::lineage::{CAUSE, CONVERSATION, TRACE_PARENT, TRACE_STATE, place};
 use crate::{ConsumerRecord, Message, ProducerRecord, Settled};
 
 type Handling = BoxFuture<'static, Result<Settled, HandlerError>>;
@@ -39,11 +39,12 @@ where
     move |message| {
         let context = Context::new().with_span(processing(&tracer, &message));
         let received = message.header(TRACE_PARENT).cloned();
+        let cause = Bytes::from(place(&message));
         let handling = {
             let _current = context.clone().attach();
             handler(message).with_context(context.clone())
         };
-        handling.map(move |result| finish(&context, received.as_ref(), result)).boxed()
+        handling.map(move |result| finish(&context, received.as_ref(), &cause, result)).boxed()
     }
 }
 
@@ -52,8 +53,7 @@ pub fn processing<T: Tracer>(tracer: &T, record: &ConsumerRecord) -> T::Span {
     let mut attributes = attributes("process", &record.topic);
     let partition = record.partition.to_string();
     attributes.push(KeyValue::new("messaging.destination.partition.id", partition));
-    let id = format!("{}/{}/{}", record.topic, record.partition, record.offset);
-    attributes.push(KeyValue::new("messaging.message.id", id));
+    attributes.push(KeyValue::new("messaging.message.id", place(record)));
     if let Some(conversation) = text(record, CONVERSATION) {
         let name = "messaging.message.conversation_id";
         attributes.push(KeyValue::new(name, conversation.to_owned()));
@@ -99,6 +99,7 @@ fn attributes(operation: &'static str, topic: &str) -> Vec<KeyValue> {
 fn finish(
     context: &Context,
     received: Option<&Bytes>,
+    cause: &Bytes,
     mut result: Result<Settled, HandlerError>,
 ) -> Result<Settled, HandlerError> {
     let span = context.span();
@@ -110,6 +111,10 @@ fn finish(
             let outputs = wire.outputs.iter_mut().filter_map(|output| output.record.as_mut());
             for record in outputs.chain(wire.reply.as_deref_mut()) {
                 adopt(span.span_context(), received, record);
+                record.headers.retain(|it| it.key != CAUSE);
+                record
+                    .headers
+                    .push(v1::Header { key: CAUSE.to_owned(), value: Some(cause.clone()) });
             }
         }
         Err(error) => span.set_status(Status::error(error_text(&**error))),
@@ -156,5 +161,5 @@ fn parent(record: &ConsumerRecord) -> Option<SpanContext> {
 }
 
 fn text<'a>(record: &'a ConsumerRecord, name: &str) -> Option<&'a str> {
-    str::from_utf8(header(record, name)?).ok()
+    str::from_utf8(record.header(name)?).ok()
 }

@@ -65,7 +65,7 @@ def set_up(admin: duramen.Admin) -> None:
         admin.create_topic(topic, partitions=3)
     admin.create_queue("checkout", "checkout", config={"sessions": "on", "lease": "5s"})
     for commands in "billing", "shipping":
-        admin.create_queue(commands, commands, config={"order": "key", "lease": "5s"})
+        admin.create_queue(commands, commands, config={"order": "key", "lease": "5s", "max.deliveries": "unlimited"})
     for events in "orders", "payments", "parcels":
         admin.create_queue(f"{events}-to-checkout", events, config={"forward": "checkout"})
 

@@ -28,6 +28,12 @@ pub struct ConsumerRecord {
 }
 
 impl ConsumerRecord {
+    /// Returns the value of the last header with this key.
+    #[must_use]
+    pub fn header(&self, key: &str) -> Option<&Bytes> {
+        self.headers.iter().rfind(|header| header.key == key)?.value.as_ref()
+    }
+
     /// The memory of the key, the value and the headers.
     pub(crate) fn size_bytes(&self) -> usize {
         let len = |field: &Option<Bytes>| field.as_ref().map_or(0, Bytes::len);

@@ -6,7 +6,7 @@ use duramen_proto::v1;
 use crate::ConsumerRecord;
 
 pub(crate) const CONVERSATION: &str = "duramen-conversation";
-const CAUSE: &str = "duramen-cause";
+pub(crate) const CAUSE: &str = "duramen-cause";
 pub(crate) const TRACE_PARENT: &str = "traceparent";
 pub(crate) const TRACE_STATE: &str = "tracestate";
 
@@ -21,22 +21,22 @@ pub(crate) struct Lineage {
 impl Lineage {
     /// Returns `None` unless the record is in a conversation.
     pub(super) fn of(record: &ConsumerRecord) -> Option<Self> {
-        Some(Self::within(header(record, CONVERSATION)?, record))
+        Some(Self::within(record.header(CONVERSATION)?, record))
     }
 
     pub(crate) fn within(conversation: &[u8], record: &ConsumerRecord) -> Self {
         let mut trace = Vec::new();
         for name in [TRACE_PARENT, TRACE_STATE] {
-            if let Some(value) = header(record, name) {
+            if let Some(value) = record.header(name) {
                 // A slice would keep the whole response in memory.
                 trace.push(wire(name, Bytes::copy_from_slice(value)));
             }
         }
-        let cause = format!("{}/{}/{}", record.topic, record.partition, record.offset);
+        let cause = place(record);
         Self { conversation: Bytes::copy_from_slice(conversation), cause: cause.into(), trace }
     }
 
-    /// A record keeps its own conversation and trace context. Its own cause can only be a copied one.
+    /// A record keeps its own conversation and trace context. Its cause is always replaced.
     pub(super) fn pass_to(&self, settlement: &mut v1::Settlement) {
         let outputs = settlement.outputs.iter_mut().filter_map(|output| output.record.as_mut());
         for record in outputs.chain(settlement.reply.as_deref_mut()) {
@@ -53,9 +53,9 @@ impl Lineage {
     }
 }
 
-/// Returns the value of the last header with this name.
-pub(crate) fn header<'a>(record: &'a ConsumerRecord, name: &str) -> Option<&'a Bytes> {
-    record.headers.iter().rfind(|header| header.key == name)?.value.as_ref()
+/// Returns `TOPIC/PARTITION/OFFSET`.
+pub(crate) fn place(record: &ConsumerRecord) -> String {
+    format!("{}/{}/{}", record.topic, record.partition, record.offset)
 }
 
 fn wire(name: &str, value: Bytes) -> v1::Header {

@@ -9,7 +9,7 @@ use duramen_proto::v1::{self, MessageId, Outcome};
 use duramen_types::{Offset, PartitionId, Timestamp};
 use tokio::time::Instant;
 
-use super::lineage::{self, Lineage};
+use super::lineage::Lineage;
 use crate::{ClientError, ConsumerRecord, ProducerRecord, RecordHeader, limits};
 
 /// A leased message. Dereferences to its record.
@@ -80,7 +80,7 @@ impl Message {
     /// Returns the value of the last header with this key.
     #[must_use]
     pub fn header(&self, key: &str) -> Option<&Bytes> {
-        lineage::header(&self.record, key)
+        self.record.header(key)
     }
 
     /// Returns the settlement with this outcome.
@@ -250,10 +250,11 @@ pub enum SettleResult {
     Accepted,
     /// The message had ended before, perhaps by an earlier attempt of this call.
     AlreadyEnded,
-    /// The message was returned, leased again or reset in the meantime.
+    /// The message was returned, leased again or reset in the meantime. A step without a lock also gets
+    /// this if its state has no room, and counts as a failed attempt.
     LeaseLost,
     /// The partition has too many unsent outputs, or they must wait for an earlier message of the series:
-    /// try again later.
+    /// try again later. A step under a lock may also wait for an earlier one, or for room for its state.
     OutboxFull,
 }
 

@@ -119,6 +119,7 @@ class Saga:
             if delay is None:
                 timeouts.pop(name, None)
                 continue
+            # A timeout without a handler must fail now, not when it is due.
             self._handler(name)
             seconds = delay.total_seconds() if isinstance(delay, timedelta) else delay
             timeouts[name] = {"due": int((time.time() + seconds) * 1000), "offset": message.offset}

@@ -3,7 +3,7 @@
 import inspect
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from functools import partial
+from dataclasses import replace
 from typing import TypeVar, cast
 
 from opentelemetry import trace
@@ -11,8 +11,7 @@ from opentelemetry.context import Context
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
 from . import _lineage
-from ._native import Message, Outcome, Output, Record
-from ._values import Reply
+from ._native import Message, Outcome, Record
 
 __all__ = ["processing", "sending", "traced"]
 
@@ -46,19 +45,24 @@ def processing(record: Record, tracer: trace.Tracer | None = None) -> Iterator[t
         attributes["messaging.message.conversation_id"] = conversation.decode(errors="replace")
     received = {name: value.decode(errors="replace") for name, value in _lineage.trace_of(record)}
     parent = _PROPAGATOR.extract(received, Context())
-    with _tracer(tracer).start_as_current_span(f"process {record.topic}", parent, trace.SpanKind.CONSUMER, attributes) as span:
-        before = _lineage.span_headers.set(_encoded(_headers(span)))
-        try:
-            yield span
-        finally:
-            _lineage.span_headers.reset(before)
+    with _tracer(tracer).start_as_current_span(f"process {record.topic}", parent, trace.SpanKind.CONSUMER, attributes) as span, _passing_on(span):
+        yield span
 
 
 @contextmanager
 def sending(topic: str, tracer: trace.Tracer | None = None) -> Iterator[dict[str, str]]:
-    """Runs a block in a span for the sending of records, as a child of the current one. Give the records the headers that it yields."""
-    with _tracer(tracer).start_as_current_span(f"send {topic}", kind=trace.SpanKind.PRODUCER, attributes=_attributes("send", topic)) as span:
+    """Runs a block in a span for the sending of records, as a child of the current one. Give a producer's records the headers that it yields; an outbox adds them itself."""
+    with _tracer(tracer).start_as_current_span(f"send {topic}", kind=trace.SpanKind.PRODUCER, attributes=_attributes("send", topic)) as span, _passing_on(span):
         yield _headers(span)
+
+
+@contextmanager
+def _passing_on(span: trace.Span) -> Iterator[None]:
+    before = _lineage.span_headers.set([(name, value.encode()) for name, value in _headers(span).items()])
+    try:
+        yield
+    finally:
+        _lineage.span_headers.reset(before)
 
 
 def _tracer(chosen: trace.Tracer | None) -> trace.Tracer:
@@ -80,10 +84,6 @@ def _headers(span: trace.Span) -> dict[str, str]:
     return headers
 
 
-def _encoded(headers: dict[str, str]) -> list[tuple[str, bytes]]:
-    return [(name, value.encode()) for name, value in headers.items()]
-
-
 def _finish(span: trace.Span, message: Message, outcome: _Result) -> _Result:
     """The worker reports a result of the wrong type."""
     if not isinstance(outcome, Outcome) or outcome.kind == "release":
@@ -91,9 +91,8 @@ def _finish(span: trace.Span, message: Message, outcome: _Result) -> _Result:
     if outcome.kind in ("retry", "reject"):
         span.set_status(trace.StatusCode.ERROR, outcome.error)
         return outcome
-    adopt = partial(_lineage.with_trace, message)
-    outputs = [Output(it.topic, it.value, key=it.key, headers=adopt(it.headers), partition=it.partition, timestamp=it.timestamp) for it in outcome.outputs]
-    reply = outcome.reply and Reply(outcome.reply.value, key=outcome.reply.key, headers=adopt(outcome.reply.headers))
+    outputs = [_lineage.with_headers(it, _lineage.caused_by(message, it.headers)) for it in outcome.outputs]
+    reply = outcome.reply and replace(outcome.reply, headers=_lineage.caused_by(message, outcome.reply.headers))
     if outcome.kind == "step":
         return Outcome.step(outcome.state, outputs, reply=reply)
     return Outcome.done(outputs, reply=reply)
