@@ -208,7 +208,7 @@ def test_search_that_a_quota_slows_down_stops_early_and_can_be_continued(servers
     records, end = api.read("slow", key="last", seconds=1)
     assert (records, end["reason"], end["examined"] + end["remaining"]) == ([], "time", 6_002)
     assert api.get("/v1/explain", topic="slow", group="g", key="first", seconds=1)["reason"] == "search-incomplete"
-    assert "limit of 1 s" in api.get("/v1/trace", id="last", topics="slow", seconds=1)[-1]["trace"]["gaps"][0]
+    assert not api.get("/v1/trace", id="last", topics="slow", seconds=1)[-1]["trace"]["is_complete"]
     records, rest = admin.read("slow", key="last", position=end["position"], seconds=60)
     assert ([it["offset"] for it in records], rest["examined"]) == ([6_001], end["remaining"])
     api.post("/v1/topics/slow/records", b"x" * 500_000)

@@ -30,6 +30,19 @@ def queue(client, name):
     return name
 
 
+def test_rule_that_names_a_session_of_another_partition_says_so(cluster, name):
+    queue = f"{name}/subscriptions/s"
+    with duramen.connect(cluster.grpc) as client:
+        client.admin.create_topic(name, partitions=2)
+        client.admin.create_queue(queue, name, config={"sessions": "on", "rule.a": "1=1; SET sys.SessionId = 'ann'"})
+        with client.producer(name) as producer:
+            for partition in 0, 1:
+                producer.send(None, key="order", partition=partition)
+        client.admin.list_sessions(queue)
+        errors = sorted(it.error or "" for it in client.admin.peek_queue(queue))
+    assert errors == ["", "a rule that sets the session id needs a topic with one partition"]
+
+
 def test_worker_gets_and_stores_the_state_of_each_key(client, queue):
     def append(message):
         state = (message.state or b"") + message.value

@@ -101,10 +101,60 @@ def test_search_takes_the_newest_records_first_and_names_its_limit(cluster, clie
     assert offsets(since="3d", until="1h") == ([3, 6], [])
     assert offsets(until="40d") == ([], [])
     found, [gap] = offsets(max_bytes=1_200_000)
-    assert found == [9] and "limit of 1200000 bytes, and has covered only the time since" in gap
+    assert found == [9] and "limit of 1200000 bytes, and has gone back only to" in gap
     assert "incomplete: the search stopped" in command(cluster, name, "--topic", name, "--max-bytes", "1MB").stdout
     client.admin.delete_records(name, 0, 4)
     assert offsets() == ([6, 9], [])
+    with client.producer(name) as producer:
+        producer.send_now(None, key=name, timestamp=datetime.now(UTC) - timedelta(days=2))
+    assert offsets(until="1d") == ([12], []), "timestamps can be out of order"
+
+
+def test_saga_is_found_by_its_key_and_names_its_conversation(cluster, client, name):
+    client.admin.create_topic(name)
+    with client.producer(name) as producer:
+        producer.send(None, key=name, headers={"duramen-conversation": "request-7"})
+    assert "(conversation request-7)" in command(cluster, name, "--topic", name).stdout
+
+
+def test_dead_letter_that_has_outlived_its_record_is_found(cluster, client, name):
+    client.admin.create_topic(name, config={"retention.ms": 1000, "segment.bytes": "64KiB", "retention.hold.bytes": 0})
+    client.admin.create_queue(name, name)
+    with client.producer(name) as producer:
+        for key in [name] + ["other"] * 12:
+            producer.send_now(os.urandom(40_000), key=key)
+            with client.worker(name, max_messages=1) as worker:
+                worker.run(lambda message: duramen.Outcome.reject("no\ntraceback") if message.offset == 0 else None)
+    wait_for(lambda: api(cluster).read(name, limit=1)[1]["position"] != "0:1")
+    [message] = trace(cluster, name, topics=name)["messages"]
+    assert [(it["state"], it["text"][-14:]) for it in message["queues"]] == [("dead", "last error: no")]
+
+
+def test_further_copy_of_a_rule_is_found(cluster, client, name):
+    client.admin.create_topic(name)
+    rules = {f"rule.{it}": f"1=1; SET copy = '{it}'" for it in "ab"}
+    client.admin.create_queue(f"{name}/subscriptions/s", name, config=rules)
+    with client.producer(name) as producer:
+        producer.send(None, headers={"duramen-conversation": name})
+    with client.worker(f"{name}/subscriptions/s", max_messages=2) as worker:
+        worker.run(lambda message: duramen.Outcome.reject("no") if message.offset else None)
+    assert trace(cluster, name, topics=name)["summary"] == "2 messages, 1 dead letter"
+
+
+def test_forward_that_waits_for_room_is_a_gap(cluster, client, name):
+    full = f"{name}.full"
+    for topic, config in (full, {"max.length": 1}), (name, {"forward": full}):
+        client.admin.create_topic(topic)
+        client.admin.create_queue(topic, topic, config=config)
+    with client.producer(full) as producer:
+        producer.send("fills the queue")
+    wait_for(lambda: api(cluster).send("POST", f"/v1/topics/{full}/records", b"more")[0] != 200)
+    with client.producer(name) as producer:
+        producer.send(None, headers={"traceparent": PARENT})
+    topics = f"{name},{full}"
+    wait_for(lambda: "wait to be stored" in str(trace(cluster, TRACE_ID, topics=topics)["gaps"]))
+    client.admin.delete_queue(full)
+    wait_for(lambda: [it["depth"] for it in trace(cluster, TRACE_ID, topics=topics)["messages"]] == [0, 1])
 
 
 @pytest.mark.parametrize(("count", "is_complete"), [(1000, True), (1001, False), (5000, False)])
@@ -122,8 +172,9 @@ def test_aborted_records_are_no_messages_and_an_open_transaction_is_a_gap(cluste
     with client.transactional_producer(name) as producer, producer.begin() as transaction:
         for _ in range(3):
             transaction.send(name, os.urandom(15_000), key=name)
-        found = trace(cluster, name, topics=name)
-        assert (found["messages"], found["gaps"]) == ([], [f"an open transaction hides the end of {name}/0"])
+        for query in {}, {"until": "1s"}:
+            found = trace(cluster, name, topics=name, **query)
+            assert (found["messages"], found["gaps"]) == ([], [f"an open transaction hides the end of {name}/0"])
         transaction.abort()
     wait_for(lambda: trace(cluster, name, topics=name)["is_complete"])
     missing = command(cluster, name, "--topic", name)
@@ -151,16 +202,16 @@ def test_frozen_partition_is_reported_with_progress_and_hides_no_other():
     frozen = None
     try:
         with duramen.connect(cluster.grpc) as client:
-            topic = client.admin.create_topic("single", partitions=3, replication_factor=1)
+            topic = client.admin.create_topic("single", partitions=90, replication_factor=1)
             with client.producer("single") as producer:
                 for partition in range(3):
-                    producer.send(None, key="7", partition=partition)
+                    producer.send(None, key="7", partition=partition, timestamp=datetime.now(UTC) - timedelta(hours=2))
             leaders = [it.replicas[0] for it in client.admin.describe_topic(topic.name).partitions]
         frozen = cluster.nodes[leaders[0]]["pid"]
         os.kill(frozen, signal.SIGSTOP)
-        *progress, last = api(cluster, leaders[1]).get("/v1/trace", id="7", seconds=2)
+        *progress, last = api(cluster, leaders[1]).get("/v1/trace", id="7", seconds=6)
         assert [it["partition"] for it in last["trace"]["messages"]] == [1, 2]
-        assert not last["trace"]["is_complete"] and progress[-1]["progress"]["found"] == 2
+        assert progress and "could not read single/" in last["trace"]["gaps"][0]
     finally:
         if frozen:
             os.kill(frozen, signal.SIGCONT)

@@ -34,18 +34,18 @@ const INDENTS_MAX: usize = 24;
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct TraceArgs {
-    /// A conversation, the id of a W3C trace, or the key of records without a conversation
+    /// A conversation, the id of a W3C trace, or a key
     id: String,
     /// Search only this topic; may be repeated
     #[arg(long = "topic", short, value_name = "TOPIC")]
     topics: Vec<String>,
-    /// Start at the first record with this timestamp or a later one
+    /// Find only records with this timestamp or a later one
     #[arg(long, value_name = "TIME", value_parser = values::time)]
     since: Option<TimeSpec>,
-    /// End before the first record with this timestamp or a later one
+    /// Find only records before this timestamp
     #[arg(long, value_name = "TIME", value_parser = values::time)]
     until: Option<TimeSpec>,
-    /// Stop the search after this many seconds
+    /// Stop the search after this many seconds, at most 60
     #[arg(long, default_value_t = SEARCH_SECONDS_MAX,
           value_parser = clap::value_parser!(u64).range(1..=SEARCH_SECONDS_MAX))]
     seconds: u64,
@@ -73,7 +73,10 @@ pub(crate) async fn run(args: TraceArgs, context: Context) -> Result<(), CliErro
     if context.json {
         output::json(&trace)?;
     } else {
-        print(&trace)?;
+        print(&trace, &args.id)?;
+    }
+    if trace.messages.is_empty() && !trace.is_complete {
+        return Err(CliError::Failed(format!("the search is incomplete, and {}", trace.summary)));
     }
     if trace.messages.is_empty() {
         return Err(CliError::Failed(format!("{} in {}", trace.summary, searched(trace.searched))));
@@ -130,11 +133,11 @@ fn searched(progress: TraceProgress) -> String {
     format!("{records} of {} ({})", count(progress.topics, "topic"), DecimalBytes(progress.bytes))
 }
 
-fn print(trace: &TraceJson) -> Result<(), CliError> {
+fn print(trace: &TraceJson, id: &str) -> Result<(), CliError> {
     for message in &trace.messages {
         let shown_time = time::show(Timestamp::from_millis(message.timestamp));
         let indent = "  ".repeat((message.depth as usize).min(INDENTS_MAX));
-        output::line(&format!("{shown_time:24}  {indent}{}", title(message)))?;
+        output::line(&format!("{shown_time:24}  {indent}{}", title(message, id)))?;
         for fate in &message.queues {
             output::line(&format!("{:24}  {indent}- {}", "", describe(fate)))?;
         }
@@ -145,7 +148,7 @@ fn print(trace: &TraceJson) -> Result<(), CliError> {
     trace.gaps.iter().try_for_each(|gap| output::line(&format!("incomplete: {gap}")))
 }
 
-fn title(message: &TracedMessage) -> String {
+fn title(message: &TracedMessage, id: &str) -> String {
     let mut title = message.id();
     if let Some(kind) = &message.kind {
         title += &format!(" {kind}");
@@ -153,13 +156,17 @@ fn title(message: &TracedMessage) -> String {
     if let (0, Some(cause)) = (message.depth, &message.cause) {
         title += &format!(" (caused by {cause})");
     }
+    if let Some(other) = message.conversation.as_ref().filter(|it| message.depth == 0 && *it != id)
+    {
+        title += &format!(" (conversation {other})");
+    }
     title
 }
 
 fn describe(fate: &Fate) -> String {
     let Fate { queue, reason, text, .. } = fate;
     match (fate.state, fate.time) {
-        (FateState::Ended, Some(ended)) => {
+        (FateState::Ended, Some(ended)) if reason != "elapsed" => {
             format!("queue {queue}: {reason} at {}", time::show(Timestamp::from_millis(ended)))
         }
         _ => format!("queue {queue}: {reason}: {text}"),

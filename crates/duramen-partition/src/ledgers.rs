@@ -1,5 +1,7 @@
 //! A partition's log as its queues see it. A [`LedgerEntry`] is a log index.
 
+use std::ops::ControlFlow;
+
 use bytes::Bytes;
 use duramen_log::{FrameKind, LogError, SegmentInfo};
 use duramen_queue::{Carry, Ledgers, Needed, StoredBatches};
@@ -105,7 +107,7 @@ impl<R: ReplicatedLog> Partition<'_, R> {
     pub fn read_ledger_entries(
         &self,
         after: Offset,
-        mut visit: impl FnMut(&[u8], Timestamp),
+        mut visit: impl FnMut(&[u8], Timestamp) -> ControlFlow<()>,
     ) -> Result<(), LogError> {
         let log = self.replica.log();
         let progress = self.replica.progress();
@@ -122,7 +124,9 @@ impl<R: ReplicatedLog> Partition<'_, R> {
             for header in headers.iter().filter(|it| it.kind == FrameKind::Internal(kinds::LEDGER))
             {
                 let payload = self.read_ledger_entry(LedgerEntry::new(header.index.get()))?;
-                visit(&payload.unwrap_or_default(), header.append_time);
+                if visit(&payload.unwrap_or_default(), header.append_time).is_break() {
+                    return Ok(());
+                }
             }
         }
     }

@@ -32,10 +32,12 @@ pub const DEAD_ERROR: &str = "dead-error";
 
 /// How often a message was forwarded, or passed on as a dead letter that queues cannot take.
 pub const HOPS: &str = "duramen-hops";
-/// Is shared by all messages that follow from one event. Only such messages get a [`CAUSE`].
+/// Is shared by all messages that follow from one event. Such messages get a [`CAUSE`].
 pub const CONVERSATION: &str = "duramen-conversation";
 /// `TOPIC/PARTITION/OFFSET` of the message that has led to this one.
 pub const CAUSE: &str = "duramen-cause";
+/// W3C's trace context. A message with it also gets a [`CAUSE`].
+pub const TRACE_PARENT: &str = "traceparent";
 
 /// The headers that say when a message may be delivered.
 pub const TIMING: [&str; 5] = [DELAY, DELIVER_AT, POSTPONE, TTL, IMMEDIATE];

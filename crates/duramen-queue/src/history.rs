@@ -64,6 +64,12 @@ impl History {
         Ok(())
     }
 
+    /// Whether the entries so far have ended the message.
+    #[must_use]
+    pub const fn has_ended(&self) -> bool {
+        self.end.is_some()
+    }
+
     /// Returns the events, and completes the explanation of a message that has ended.
     #[must_use]
     pub fn finish(self, explanation: &mut Explanation) -> Vec<Event> {

@@ -189,6 +189,12 @@ impl Ledgers {
         self.ledgers.get(&id).is_some_and(|it| it.routing.seal.is_some())
     }
 
+    /// Whether a queue was ever reset.
+    #[must_use]
+    pub fn was_reset(&self, id: LedgerId) -> bool {
+        self.ledgers.get(&id).is_some_and(|it| it.origin.resets > 0)
+    }
+
     /// The first record that some queue has not examined.
     #[must_use]
     pub fn frontier(&self) -> Option<Offset> {

@@ -172,13 +172,13 @@ pub(crate) const ROOM_FOR_STATES: usize = PARTITION_OPEN_MESSAGES_MAX / 10 * 8;
 /// Above this many, queues with sessions examine no records, so that sessions can still be locked.
 pub(crate) const ROOM_FOR_SESSION_MESSAGES: usize = PARTITION_OPEN_MESSAGES_MAX / 10 * 9;
 
-/// Locked sessions of a queue. The search for a free session passes all of them.
+/// Locked sessions of a queue in a partition. The search for a free session passes all of them.
 pub const LOCKED_SESSIONS_MAX: usize = 10_000;
 
 /// Names of sessions in one reply.
 pub const LISTED_SESSIONS: usize = 1_000;
 
-/// Size of all states of a queue, above which none grows. Retention copies them forward.
+/// Size of all states of a queue in a partition, above which none grows. Retention copies them forward.
 pub(crate) const STATES_BYTES: u64 = 1 << 30;
 
 /// Ended locks whose tokens a leader remembers, for the seconds that a call can be late.

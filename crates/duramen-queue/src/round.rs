@@ -177,9 +177,10 @@ impl Round<'_> {
         self.output(topic.partition_for(&record, self.partition.name().1), record);
     }
 
-    /// Lets a copy in a conversation name its original.
+    /// Lets a copy in a conversation or a trace name its original.
     pub(crate) fn name_cause(&self, original: Offset, copy: &mut PlainRecord) {
-        if copy.header(crate::headers::CONVERSATION).is_some() {
+        let marks = [crate::headers::CONVERSATION, crate::headers::TRACE_PARENT];
+        if marks.iter().any(|name| copy.header(name).is_some()) {
             let (topic, partition) = self.partition.name();
             copy.set_header(crate::headers::CAUSE, format!("{topic}/{partition}/{original}"));
         }

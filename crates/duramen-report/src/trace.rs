@@ -61,6 +61,8 @@ pub struct TracedMessage {
     /// Its header `type`.
     #[serde(rename = "type")]
     pub kind: Option<String>,
+    /// Its header `duramen-conversation`.
+    pub conversation: Option<String>,
     /// `TOPIC/PARTITION/OFFSET` of the message that has led to it.
     pub cause: Option<String>,
     /// The number of its ancestors. With 0, its cause is not in the trace.

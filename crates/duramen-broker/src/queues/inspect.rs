@@ -1,7 +1,9 @@
 //! Describes queues, and shows and explains their messages.
 
 use duramen_boxed::boxed;
-use duramen_queue::{Call, Event, Explanation, Filter, Peek, Peeked, Reply, Status, Summary};
+use duramen_queue::{
+    Call, Event, Explanation, Filter, Peek, Peeked, Reason, Reply, Status, Summary,
+};
 use duramen_types::{FeatureLevel, Offset};
 use tokio::time::Instant;
 
@@ -137,6 +139,29 @@ impl Queues {
         let next_partition = || sources.get(1).map(|next| next.message(Offset::ZERO));
         let next = page.next.map(|offset| source.message(offset)).or_else(next_partition);
         Ok(PeekPage { source: Some(source.clone()), messages: page.messages, next })
+    }
+
+    /// Explains a message. Unlike [`Self::explain`], it reads the log only if the message has ended.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    #[boxed]
+    pub async fn fate(
+        &self,
+        session: &Session,
+        name: &str,
+        message: &MessageId,
+    ) -> Result<Explanation, BrokerError> {
+        let open = self.open_queue(session, Operation::Read, name).await?;
+        let call = Call::Explain(Some(message.offset));
+        let Reply::Explanation(current) = open.call(&open.source_of(message)?, call).await? else {
+            return Err(BrokerError::UnexpectedAnswer);
+        };
+        if !matches!(current.reason, Reason::Ended(_)) {
+            return Ok(*current);
+        }
+        let explained = self.explain(session, name, Some(message)).await?.pop();
+        Ok(explained.ok_or(BrokerError::UnexpectedAnswer)?.explanation)
     }
 
     /// Explains one message, or the next message of each partition.

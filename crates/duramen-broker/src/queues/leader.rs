@@ -1,5 +1,6 @@
 //! The calls of queues that the leader of a partition executes for any node.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use duramen_boxed::boxed;
@@ -45,8 +46,17 @@ impl Queues {
         let group = Arc::clone(reader.group());
         let reading = move || {
             let mut history = History::new(ledger, offset);
-            // The replica has applied these entries, so they are readable.
-            let visit = |payload: &[u8], time| drop(history.read(payload, time));
+            // Only a reset brings a message back.
+            let can_end = !group.with_ledgers(|it| it.was_reset(ledger));
+            let visit = |payload: &[u8], time| {
+                // The replica has applied these entries, so they are readable.
+                drop(history.read(payload, time));
+                if can_end && history.has_ended() {
+                    ControlFlow::Break(())
+                } else {
+                    ControlFlow::Continue(())
+                }
+            };
             group.read_ledger_entries(offset, visit).map(|()| history)
         };
         let history =

@@ -23,7 +23,7 @@ export function show(page) {
   let request = new AbortController();
   const question = () => {
     const { id = "ID", topics, since, until } = query;
-    return { id, topics, since: since && zoned(since), until: until && zoned(until) };
+    return { id: id.trim(), topics, since: since && zoned(since), until: until && zoned(until) };
   };
   const path = () => api(["trace"], { ...question(), seconds: SECONDS });
   const search = async () => {
@@ -48,9 +48,9 @@ export function show(page) {
     return { commands: [["trace", { operand: id }, given]], requests: [{ path: path() }] };
   };
   page.add(html`<form class="card fields" @submit=${submit}>
-    ${field("Conversation, trace id or key", input("id", query.id, { required: true }))}
-    ${field("Topics", input("topics", query.topics, { placeholder: "All, or names with commas" }))}
-    ${field("Since", input("since", query.since, { placeholder: "A time, or an age such as 2d" }))}
+    ${field("Id", input("id", query.id, { required: true, placeholder: "Conversation or key" }))}
+    ${field("Topics", input("topics", query.topics, { placeholder: "All" }))}
+    ${field("Since", input("since", query.since, { placeholder: "Such as 2d" }))}
     ${field("Until", input("until", query.until, { placeholder: "Now" }))}
     <div class="row"><button class="primary">Trace</button></div></form>`);
   const answer = page.region();
@@ -59,7 +59,7 @@ export function show(page) {
     answer,
     empty(
       "Where has an order got stuck?",
-      "The cluster finds the messages of its conversation, and asks each queue what has become of them.",
+      "Enter a conversation, a key or the id of a W3C trace. The cluster finds its messages, and asks each queue what has become of them.",
     ),
   );
 }
@@ -95,15 +95,19 @@ function draw({ summary, messages, gaps, searched: totals }) {
 }
 
 /** @param {TracedMessage} message */
-function drawMessage({ topic, partition, offset, timestamp, type, cause, depth, queues }) {
+function drawMessage({ topic, partition, offset, timestamp, type, conversation, cause, depth, queues }) {
   const record = route(["messages"], { topic, partition, from: "offset", offset, open: true });
   const indents = Array.from({ length: Math.min(depth, INDENTS_MAX) }, () => html`<span class="indent"></span>`);
   const origin = cause && html`<span class=${depth > 0 ? "unseen" : "muted"}>caused by ${visible(cause)}</span>`;
+  const whole =
+    depth === 0 &&
+    conversation &&
+    html`<a href=${route(["trace"], { id: conversation })}>conversation ${visible(conversation)}</a>`;
   const fates = queues.map(
     ({ queue, state, reason, text, time: at }) =>
-      html`<p>${link("queues", queue)} ${badge(TONES[state], reason)} ${state === "ended" && at != null ? time(at, true) : prose(sentence(text))}</p>`,
+      html`<p>${link("queues", queue)} ${badge(TONES[state], reason)} ${state === "ended" && at != null && reason !== "elapsed" ? time(at, true) : prose(sentence(text))}</p>`,
   );
   return html`<li aria-level=${depth + 1}>${indents}<div>
-    <p><a href=${record}>${topic}/${partition}/${offset}</a> ${type && html`<strong>${visible(type)}</strong>`} <span class="muted">${time(timestamp, true)}</span> ${origin}</p>
+    <p><a href=${record}>${topic}/${partition}/${offset}</a> ${type && html`<strong>${visible(type)}</strong>`} <span class="muted">${time(timestamp, true)}</span> ${origin} ${whole}</p>
     ${fates}</div></li>`;
 }

@@ -2,8 +2,11 @@
 
 mod fates;
 mod findings;
+mod kept;
 mod matching;
+mod partitions;
 mod search;
+mod unsent;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -35,13 +38,13 @@ use crate::limits;
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct TraceQuery {
-    /// A conversation, the id of a W3C trace, or the key of records without a conversation.
+    /// A conversation, the id of a W3C trace, or a key.
     id: String,
     /// Names, separated by commas. By default, all topics that the caller may describe.
     topics: Option<String>,
-    /// Starts at the first record with this time or a later one: RFC 3339, milliseconds, or an age.
+    /// Finds only records with this time or a later one: RFC 3339, milliseconds, or an age.
     since: Option<String>,
-    /// Ends before the first record with this time or a later one.
+    /// Finds only records before this time.
     until: Option<String>,
     /// Stops the search after this time: 10 by default, at most 60.
     seconds: Option<u64>,
@@ -81,9 +84,7 @@ pub(super) async fn get(context: Context, query: TraceQuery, _: Nothing) -> Repl
     };
     let search = Search {
         context: context.clone(),
-        wanted: Arc::new(Wanted::new(&query.id)),
-        since,
-        until,
+        wanted: Arc::new(Wanted::new(&query.id, since, until)),
         time_max: Duration::from_secs(seconds.unwrap_or(limits::SEARCH_SECONDS)),
         bytes_max: bytes_max.unwrap_or(limits::TRACE_BYTES),
         findings: Arc::clone(&findings),
@@ -98,6 +99,7 @@ async fn trace(search: Search, topics: Vec<Arc<Topic>>) -> TraceJson {
     search.run(&topics).await;
     let Search { context, findings, .. } = search;
     let messages = fates::ask(&context, findings.take_matches(), &findings).await;
+    unsent::check(&context, &messages, &findings).boxed().await;
     TraceJson::new(messages, findings.gaps(), findings.progress())
 }
 

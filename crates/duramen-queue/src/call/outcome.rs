@@ -86,9 +86,11 @@ pub enum Settled {
     Accepted,
     /// The message had ended before, perhaps by an earlier attempt of this call. Nothing changed.
     AlreadyEnded,
-    /// The message was returned, leased again or reset in the meantime. Nothing changed.
+    /// The message was returned, leased again or reset in the meantime. Nothing changed. A step without a lock
+    /// also gets this if its state has no room, and counts as a failed attempt.
     LeaseLost,
     /// The partition has too many unsent outputs, or they must wait for an earlier message of the series.
+    /// A step under a lock may also wait for an earlier one, or for room for its state.
     /// Nothing changed; the worker should try again.
     OutboxFull,
     /// An earlier message of the series is still open. Until it ends, the leader keeps

@@ -119,6 +119,12 @@ impl Messages {
                 return self.reject(round, offset, message, error.to_owned());
             }
             Selected::Unchanged => (stored, message.key),
+            Selected::Copies(first, further)
+                if further.is_empty() && self.leaves_its_home(round, &stored.record, &first) =>
+            {
+                let error = "a rule that sets the session id needs a topic with one partition";
+                return self.reject(round, offset, message, error.to_owned());
+            }
             Selected::Copies(first, further) => self.adopt_early(round, stored, first, further),
         };
         let message = Message { key, ..message };

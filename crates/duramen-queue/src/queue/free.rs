@@ -40,6 +40,18 @@ impl Messages {
         Some(key)
     }
 
+    /// Whether a rule has given a record the key of a session in another partition.
+    pub(super) fn leaves_its_home(
+        &self,
+        round: &Round<'_>,
+        old: &PlainRecord,
+        new: &PlainRecord,
+    ) -> bool {
+        self.policy.has_sessions
+            && old.key != new.key
+            && new.key.as_deref().is_some_and(|key| other_home(round, key).is_some())
+    }
+
     /// Returns the oldest deliverable message whose key has no lock.
     pub(super) fn first_free(&self, locks: &Locks) -> Option<(Offset, Message)> {
         let ready = self.index.ready.iter();
@@ -94,8 +106,9 @@ impl Messages {
         let key = record.key.as_deref().filter(|_| self.policy.key(record).is_some());
         match key.and_then(|key| other_home(round, key)) {
             Some(home) => format!(
-                "the session of this key is in partition {home}; let the key choose the partition, \
-                 in librdkafka with partitioner=murmur2_random"
+                "the session of this key is in partition {home}, where a redrive with --to and its own \
+                 topic sends it; let the key choose the partition, in librdkafka with \
+                 partitioner=murmur2_random"
             ),
             None => format!(
                 "a session needs a key, which is missing or has more than {} bytes",

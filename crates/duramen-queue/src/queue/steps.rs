@@ -89,6 +89,10 @@ impl Messages {
             session.name = stored.record.key.unwrap_or_default().to_vec();
         }
         if let Err(error) = self.check_room_for_state(round, key, step.state.as_ref()) {
+            // The holder's next step may build on this one, so it must not pass it.
+            if session.lock.is_some() {
+                return Ok(Settled::OutboxFull);
+            }
             return self.fail_step(round, ticket, (id, message), error.to_string());
         }
         let done = Outcome::Done { outputs: step.outputs, reply: step.reply };

@@ -1,6 +1,7 @@
 //! A group as a partition. These methods pass calls to [`Partition`], and add what only Raft knows or
 //! does: proposals, the progress of other members, and the replica's trims and files.
 
+use std::ops::ControlFlow;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -177,7 +178,7 @@ impl RaftGroup {
     pub fn read_ledger_entries(
         &self,
         after: Offset,
-        visit: impl FnMut(&[u8], Timestamp),
+        visit: impl FnMut(&[u8], Timestamp) -> ControlFlow<()>,
     ) -> Result<(), LogError> {
         self.partition().read_ledger_entries(after, visit)
     }

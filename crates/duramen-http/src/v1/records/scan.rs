@@ -40,17 +40,17 @@ impl Thread {
     }
 }
 
-/// Returns the batches of about `bytes` from an offset, without waiting for new ones. They count
+/// Returns the batches of about `bytes` from a position, without waiting for new ones. They count
 /// against the caller's quota, whether or not their records are sent.
 pub(in crate::v1) async fn fetch_batches(
     context: &Context,
     name: &PartitionName,
-    offset: Offset,
+    position: Position,
     bytes: usize,
 ) -> Result<Fetched, BrokerError> {
     let Context { broker, session, .. } = context;
     let wanted = FetchLimits { bytes_max: bytes as u64, ..FetchLimits::default() };
-    let start = (name, Position::Offset(offset));
+    let start = (name, position);
     // With the connection's account, a large batch would wait for the memory of its own read.
     let account = Account::open(broker.client_memory());
     let fetching =
@@ -67,7 +67,8 @@ pub(in crate::v1) async fn fetch(
     bytes: usize,
 ) -> Result<(PlainRecords, Thread), BrokerError> {
     let name = partition_name(&topic.name, topic.id, partition);
-    let fetched = fetch_batches(context, &name, Offset::new(offset), bytes).await?;
+    let fetched =
+        fetch_batches(context, &name, Position::Offset(Offset::new(offset)), bytes).await?;
     let thread = Thread::reserve(context).await;
     Ok((context.broker.log().plain_records(&fetched).await?, thread))
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use duramen_broker::{BrokerError, MessageId, Operation, Resource};
 use duramen_metadata::Queue;
-use duramen_queue::Reason;
+use duramen_queue::{End, Reason};
 use duramen_report::session::SessionStateJson;
 use duramen_report::trace::{Fate, FateState, TracedMessage};
 use duramen_types::{Offset, PartitionId, Timestamp};
@@ -12,7 +12,7 @@ use futures::{FutureExt as _, StreamExt as _, stream};
 use tokio::time::{Instant, timeout_at};
 
 use super::findings::Findings;
-use super::matching::{Match, cut};
+use super::matching::{Match, Timer, cut};
 use crate::limits;
 use crate::v1::Context;
 
@@ -24,15 +24,14 @@ pub(super) async fn ask(
     matches: Vec<Match>,
     findings: &Findings,
 ) -> Vec<TracedMessage> {
-    let queues = context.broker.queues().known_queues(&context.session).unwrap_or_else(|error| {
-        findings.add_gap(format!("could not list the queues: {}", error.describe()));
-        Vec::new()
-    });
     let deadline = Instant::now() + limits::WORK_TIMEOUT;
     let mut questions = Vec::new();
-    for (place, queue) in pairs(context, &matches, &queues, findings) {
-        let fate = fate_or_gap(context, &matches[place], queue, deadline, findings);
-        questions.push(fate.map(move |fate| (place, fate)).boxed());
+    for (place, queue) in pairs(context, &matches, findings) {
+        let found = &matches[place];
+        let question = async move {
+            (place, fate_or_gap(context, found, &queue.name, deadline, findings).await)
+        };
+        questions.push(question.boxed());
     }
     let answers: Vec<(usize, Fate)> =
         stream::iter(questions).buffer_unordered(QUESTIONS_IN_PARALLEL).collect().boxed().await;
@@ -48,23 +47,25 @@ pub(super) async fn ask(
 }
 
 /// Pairs the place of each match with the queues of its topic.
-fn pairs<'a>(
-    context: &Context,
-    matches: &[Match],
-    queues: &'a [Arc<Queue>],
-    findings: &Findings,
-) -> Vec<(usize, &'a str)> {
+fn pairs(context: &Context, matches: &[Match], findings: &Findings) -> Vec<(usize, Arc<Queue>)> {
     let mut pairs = Vec::new();
     for (place, found) in matches.iter().enumerate() {
-        let Ok(topic) = context.topic(&found.message.topic) else { continue };
-        for queue in queues.iter().filter(|it| it.topics.contains_key(&topic.id)) {
+        let name = &found.message.topic;
+        let queues = context.topic(name).and_then(|topic| {
+            Ok(context.broker.queues().known_queues_of(&context.session, topic.id)?)
+        });
+        let Ok(queues) = queues else {
+            findings.add_gap(format!("could not list the queues of {name}"));
+            continue;
+        };
+        for queue in queues {
             if pairs.len() == limits::TRACE_FATES {
                 let most = limits::TRACE_FATES;
                 findings
                     .add_stop(format!("queues were asked only {most} times; choose fewer topics"));
                 return pairs;
             }
-            pairs.push((place, queue.name.as_str()));
+            pairs.push((place, queue));
         }
     }
     pairs
@@ -97,16 +98,23 @@ async fn fate(context: &Context, found: &Match, queue: &str) -> Result<Fate, Bro
         partition: PartitionId::new(found.message.partition),
         offset: Offset::new(found.message.offset),
     };
-    let mut answers = context.broker.queues().explain(&context.session, queue, Some(&id)).await?;
-    let explanation = answers.pop().ok_or(BrokerError::UnexpectedAnswer)?.explanation;
-    if explanation.reason == Reason::Scheduled && is_canceled(context, found, queue).await {
-        return Ok(Fate {
-            queue: queue.to_owned(),
-            state: FateState::Ended,
-            reason: "obsolete".to_owned(),
-            text: "the saga no longer waits for this timeout".to_owned(),
-            time: None,
-        });
+    let explanation = context.broker.queues().fate(&context.session, queue, &id).await?;
+    let time = explanation.time.map(Timestamp::as_millis);
+    let ended = |reason: &str, text: &str, time| Fate {
+        queue: queue.to_owned(),
+        state: FateState::Ended,
+        reason: reason.to_owned(),
+        text: text.to_owned(),
+        time,
+    };
+    match (&found.timer, explanation.reason) {
+        (Some(timer), Reason::Scheduled) if is_canceled(context, timer, queue).await => {
+            return Ok(ended("obsolete", "the saga no longer waits for this timeout", None));
+        }
+        (Some(_), Reason::Ended(Some(End::Done))) => {
+            return Ok(ended("elapsed", "unless it was canceled, the timeout follows below", time));
+        }
+        _ => {}
     }
     let state = match explanation.reason {
         Reason::Ended(_) | Reason::BeforeStart => FateState::Ended,
@@ -117,19 +125,19 @@ async fn fate(context: &Context, found: &Match, queue: &str) -> Result<Fate, Bro
         queue: queue.to_owned(),
         state,
         reason: explanation.reason.name().to_owned(),
-        text: cut(explanation.text.as_bytes()),
-        time: explanation.time.map(Timestamp::as_millis),
+        // An error may continue with a traceback.
+        text: cut(explanation.text.lines().next().unwrap_or_default().as_bytes()),
+        time,
     })
 }
 
-/// Whether a message is a timeout that its saga will ignore.
-async fn is_canceled(context: &Context, found: &Match, queue: &str) -> bool {
-    let Some(timeout) = &found.timeout else { return false };
+/// Whether the saga will ignore a timer.
+async fn is_canceled(context: &Context, timer: &Timer, queue: &str) -> bool {
     let queues = context.broker.queues();
-    match queues.peek_session(&context.session, queue, &timeout.key).await {
+    match queues.peek_session(&context.session, queue, &timer.key).await {
         Ok(Some(state)) => {
-            let pending = SessionStateJson::new(&timeout.key, &state).timeouts;
-            pending.iter().all(|it| it.due != timeout.due)
+            let pending = SessionStateJson::new(&timer.key, &state).timeouts;
+            pending.iter().all(|it| it.due != timer.due)
         }
         Ok(None) => true,
         // A queue without sessions delivers it like any other message.

@@ -1,50 +1,51 @@
-//! Finds the records of a conversation in fetched batches.
+//! Decides which records belong to a conversation.
 
 use std::ops::Range;
 
 use bytes::Bytes;
-use duramen_broker::BrokerError;
 use duramen_broker::limits::DECOMPRESSED_BYTES_MAX;
-use duramen_queue::headers::{CAUSE, CONVERSATION, DEAD_SOURCE};
-use duramen_record::{RecordView, split_batches};
+use duramen_broker::{BrokerError, PlainRecord};
+use duramen_queue::headers::{CAUSE, CONVERSATION, DEAD_SOURCE, DELAY, TRACE_PARENT};
+use duramen_record::split_batches;
 use duramen_report::trace::TracedMessage;
-use duramen_types::Offset;
+use duramen_types::{Offset, Timestamp};
 use memchr::memmem::Finder;
 use tokio::time::Instant;
 
 use crate::limits;
 
 const TYPE: &str = "type";
-/// `VERSION-TRACE-SPAN-FLAGS`.
-const TRACE_PARENT: &str = "traceparent";
 /// The SDKs give a saga's timeouts the value `OFFSET/DUE`.
 const TIMEOUT: &str = "duramen-timeout";
 
-/// The id that is searched for.
-pub(super) struct Wanted(Finder<'static>);
-
-/// A record with the id.
-pub(super) struct Match {
-    pub(super) message: TracedMessage,
-    pub(super) timeout: Option<Timeout>,
+/// The records that are searched for.
+pub(super) struct Wanted {
+    id: Finder<'static>,
+    pub(super) since: Option<Timestamp>,
+    pub(super) until: Option<Timestamp>,
 }
 
-/// Identifies the timeout of a saga.
-pub(super) struct Timeout {
+/// A record with the id. Its topic and partition are set later.
+pub(super) struct Match {
+    pub(super) message: TracedMessage,
+    pub(super) timer: Option<Timer>,
+}
+
+/// The delayed message for a saga's timeout. When it is due, the saga sends the timeout to itself.
+pub(super) struct Timer {
     pub(super) key: Vec<u8>,
     pub(super) due: i64,
 }
 
 /// The result of examining one fetch.
 pub(super) struct Examined {
-    /// Their topics and partitions are not set.
     pub(super) matches: Vec<Match>,
     pub(super) next: Offset,
 }
 
 impl Wanted {
-    pub(super) fn new(id: &str) -> Self {
-        Self(Finder::new(id).into_owned())
+    pub(super) fn new(id: &str, since: Option<Timestamp>, until: Option<Timestamp>) -> Self {
+        Self { id: Finder::new(id).into_owned(), since, until }
     }
 
     /// Examines the records in a range, or those at its start if that takes long or finds too many.
@@ -59,16 +60,19 @@ impl Wanted {
             let batch = batch?;
             let payload = batch.payload(DECOMPRESSED_BYTES_MAX)?;
             // Few batches contain the id, and looking for it is much faster than parsing them.
-            if self.0.find(&payload).is_some() {
+            if self.id.find(&payload).is_some() {
                 for record in batch.records(&payload) {
                     let record = record?;
-                    if !range.contains(&record.offset) || !self.matches(&record) {
+                    if !range.contains(&record.offset) {
                         continue;
                     }
                     if matches.len() > limits::TRACE_MESSAGES {
                         return Ok(Examined { matches, next: record.offset });
                     }
-                    matches.push(describe(&record));
+                    let header = |name: &str| {
+                        record.headers.clone().filter(|it| it.key == name.as_bytes()).last()?.value
+                    };
+                    matches.extend(self.test(record.offset, record.timestamp, record.key, &header));
                 }
             }
             let next = batch.header().next_offset();
@@ -80,39 +84,44 @@ impl Wanted {
         Ok(Examined { matches, next: range.end })
     }
 
-    fn matches(&self, record: &RecordView<'_>) -> bool {
-        let id = Some(self.0.needle());
-        // A saga names a new conversation after the key, so this finds the record that began it.
-        let conversation = header(record, CONVERSATION).or(record.key);
-        let parent = header(record, TRACE_PARENT);
-        let trace = parent.and_then(|it| it.split(|byte| *byte == b'-').nth(1));
-        conversation == id || trace == id
+    pub(super) fn examine_one(&self, record: &PlainRecord) -> Option<Match> {
+        let header = |name: &str| record.header(name).map(|value| &value[..]);
+        self.test(record.offset, record.timestamp, record.key.as_deref(), &header)
+    }
+
+    fn test<'a>(
+        &self,
+        offset: Offset,
+        time: Timestamp,
+        key: Option<&'a [u8]>,
+        header: &impl Fn(&str) -> Option<&'a [u8]>,
+    ) -> Option<Match> {
+        let id = Some(self.id.needle());
+        let conversation = header(CONVERSATION);
+        // The value is `VERSION-TRACE-SPAN-FLAGS`.
+        let trace = header(TRACE_PARENT).and_then(|it| it.split(|byte| *byte == b'-').nth(1));
+        let is_in_time = Some(time) >= self.since && self.until.is_none_or(|until| time < until);
+        if !is_in_time || ![conversation, trace, key].contains(&id) {
+            return None;
+        }
+        let original = header(DEAD_SOURCE).and_then(|it| it.rsplit(|byte| *byte == b' ').next());
+        let message = TracedMessage {
+            offset: offset.get(),
+            timestamp: time.as_millis(),
+            key: key.map(cut),
+            kind: header(TYPE).map(cut),
+            conversation: conversation.map(cut),
+            cause: header(CAUSE).or(original).map(cut),
+            ..TracedMessage::default()
+        };
+        let mark = header(DELAY).and(header(TIMEOUT));
+        Some(Match { message, timer: key.zip(mark).and_then(|(key, mark)| timer(key, mark)) })
     }
 }
 
-fn describe(record: &RecordView<'_>) -> Match {
-    let dead_source = header(record, DEAD_SOURCE);
-    let original = dead_source.and_then(|it| it.rsplit(|byte| *byte == b' ').next());
-    let message = TracedMessage {
-        offset: record.offset.get(),
-        timestamp: record.timestamp.as_millis(),
-        key: record.key.map(cut),
-        kind: header(record, TYPE).map(cut),
-        cause: header(record, CAUSE).or(original).map(cut),
-        ..TracedMessage::default()
-    };
-    Match { message, timeout: timeout(record) }
-}
-
-fn timeout(record: &RecordView<'_>) -> Option<Timeout> {
-    let mark = str::from_utf8(header(record, TIMEOUT)?).ok()?;
-    let due = mark.split_once('/')?.1.parse().ok()?;
-    let key = record.key.filter(|key| key.len() <= limits::TRACE_TEXT_BYTES)?;
-    Some(Timeout { key: key.to_vec(), due })
-}
-
-fn header<'a>(record: &RecordView<'a>, name: &str) -> Option<&'a [u8]> {
-    record.headers.clone().filter(|it| it.key == name.as_bytes()).last()?.value
+fn timer(key: &[u8], mark: &[u8]) -> Option<Timer> {
+    let due = str::from_utf8(mark).ok()?.split_once('/')?.1.parse().ok()?;
+    (key.len() <= limits::TRACE_TEXT_BYTES).then(|| Timer { key: key.to_vec(), due })
 }
 
 pub(super) fn cut(bytes: &[u8]) -> String {

@@ -1,6 +1,7 @@
 //! Reads the partitions of a trace in periods, the latest first, so that a search that reaches a limit
-//! has seen the newest records of all of them.
+//! has seen the recent records of all of them.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,19 +9,18 @@ use duramen_broker::{BrokerError, Fetched, PartitionName, Position};
 use duramen_metadata::Topic;
 use duramen_report::time;
 use duramen_types::{Offset, Timestamp};
-use futures::{StreamExt as _, stream};
+use futures::{FutureExt as _, StreamExt as _, stream};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::findings::Findings;
 use super::matching::Wanted;
+use super::partitions::{self, Partition};
 use crate::limits;
 use crate::v1::Context;
-use crate::v1::nodes::count;
-use crate::v1::partitions::partition_name;
 use crate::v1::records::scan::{self, SEARCH_FETCH_BYTES, Thread};
 
-/// How far the periods reach back, in minutes. The last period has all older records.
-const PERIODS: [i64; 5] = [10, 60, 6 * 60, 24 * 60, 7 * 24 * 60];
+/// How far the periods reach back, in seconds. A last one has all older records.
+const PERIODS: [i64; 7] = [10, 60, 600, 3_600, 6 * 3_600, 86_400, 7 * 86_400];
 
 /// Each may hold a fetch.
 const PARTITIONS_IN_PARALLEL: usize = 8;
@@ -28,29 +28,33 @@ const PARTITIONS_IN_PARALLEL: usize = 8;
 pub(super) struct Search {
     pub(super) context: Context,
     pub(super) wanted: Arc<Wanted>,
-    pub(super) since: Option<Timestamp>,
-    pub(super) until: Option<Timestamp>,
     pub(super) time_max: Duration,
     pub(super) bytes_max: u64,
     pub(super) findings: Arc<Findings>,
 }
 
-/// A partition that has unsearched records.
-struct Unsearched {
-    name: PartitionName,
-    /// The offset after them, once it is known.
-    end: Option<Offset>,
+/// What is done in all partitions before the next one begins.
+#[derive(Clone, Copy)]
+enum Pass {
+    /// Moves the start of the search to the first record with this time.
+    BeginAt(Timestamp),
+    /// Reads back to the first record with a time, or to the first one of all.
+    BackTo(Option<Timestamp>),
+    /// Reads the messages that only queues have.
+    Queues,
+    /// Reads the records after the start, because timestamps can be out of order.
+    Later,
 }
 
 /// Why a search ends early.
-enum Limit {
+pub(super) enum Limit {
     Time,
     Bytes,
     Messages,
 }
 
 /// Why the search of a partition ends early.
-enum Stop {
+pub(super) enum Stop {
     Limit(Limit),
     Failed(BrokerError),
 }
@@ -65,108 +69,105 @@ impl Search {
     pub(super) async fn run(&self, topics: &[Arc<Topic>]) {
         self.findings.set_topics(topics.len());
         let deadline = Instant::now() + self.time_max;
-        let mut partitions = Vec::new();
-        for topic in topics {
-            for partition in 0..count(topic.partitions.len()) {
-                let name = partition_name(&topic.name, topic.id, partition);
-                partitions.push(Unsearched { name, end: None });
-            }
-        }
+        let patience = limits::LEADER_WAIT.min(self.time_max / 2);
+        let surveying = partitions::survey(&self.context, topics, patience, &self.findings);
+        let Ok(mut partitions) = timeout_at(deadline, surveying.boxed()).await else {
+            return self.report(&Limit::Time, None);
+        };
         let mut searched_since = None;
-        for start in self.period_starts() {
-            let searching = timeout_at(deadline, self.search_period(partitions, start));
+        for pass in self.passes() {
+            let searching = timeout_at(deadline, self.search_all(partitions, pass).boxed());
             partitions = match searching.await.unwrap_or(Err(Limit::Time)) {
-                Ok(rest) => rest,
+                Ok(readable) => readable,
                 Err(limit) => return self.report(&limit, searched_since),
             };
-            searched_since = start;
-        }
-    }
-
-    /// `None` stands for the first record.
-    fn period_starts(&self) -> Vec<Option<Timestamp>> {
-        let end = self.until.unwrap_or_else(|| self.context.shared.env.clock.now());
-        let starts = PERIODS.map(|minutes| Some(end.saturating_add_millis(-minutes * 60_000)));
-        starts.into_iter().filter(|start| *start > self.since).chain([self.since]).collect()
-    }
-
-    /// Returns the partitions that have older records.
-    async fn search_period(
-        &self,
-        partitions: Vec<Unsearched>,
-        start: Option<Timestamp>,
-    ) -> Result<Vec<Unsearched>, Limit> {
-        let searches = stream::iter(partitions).map(|partition| async move {
-            let result = self.search_back_to(&partition, start).await;
-            (partition.name, result)
-        });
-        let mut searches = searches.buffer_unordered(PARTITIONS_IN_PARALLEL);
-        let mut rest = Vec::new();
-        while let Some((name, result)) = searches.next().await {
-            match result {
-                Ok(Some(end)) => rest.push(Unsearched { name, end: Some(end) }),
-                Ok(None) | Err(Stop::Failed(BrokerError::UnknownTopic { .. })) => {}
-                Err(Stop::Limit(limit)) => return Err(limit),
-                Err(Stop::Failed(error)) => {
-                    let place = place(&name);
-                    self.findings.add_gap(format!("could not read {place}: {}", error.describe()));
-                }
+            if let Pass::BackTo(start) = pass {
+                searched_since = start;
             }
         }
-        Ok(rest)
     }
 
-    /// Returns the offset at which the search began, if the partition may have older records.
-    async fn search_back_to(
-        &self,
-        Unsearched { name, end }: &Unsearched,
-        start: Option<Timestamp>,
-    ) -> Result<Option<Offset>, Stop> {
-        let first = self.locate(name, start.map_or(Position::First, Position::Timestamp)).await?;
-        let mut end = *end;
-        if let (None, Some(until)) = (end, self.until) {
-            end = Some(self.locate(name, Position::Timestamp(until)).await?);
+    fn passes(&self) -> Vec<Pass> {
+        let Wanted { since, until, .. } = *self.wanted;
+        let end = until.unwrap_or_else(|| self.context.shared.env.clock.now());
+        let mut passes = Vec::from_iter(until.map(Pass::BeginAt));
+        for seconds in PERIODS {
+            let start = Some(end.saturating_add_millis(-seconds * 1_000));
+            if start > since {
+                passes.push(Pass::BackTo(start));
+            }
         }
-        let mut log_start = Offset::ZERO;
-        let mut next = first;
-        while end.is_none_or(|end| next < end) {
+        passes.extend([Pass::BackTo(since), Pass::Queues, Pass::Later]);
+        passes
+    }
+
+    /// Returns the partitions that have not failed.
+    async fn search_all(&self, all: Vec<Partition>, pass: Pass) -> Result<Vec<Partition>, Limit> {
+        let searches = stream::iter(all).map(|mut partition| async move {
+            let result = self.search(&mut partition, pass).await;
+            (partition, result)
+        });
+        let mut searches = searches.buffer_unordered(PARTITIONS_IN_PARALLEL);
+        let mut readable = Vec::new();
+        while let Some((partition, result)) = searches.next().await {
+            match result {
+                Ok(()) => readable.push(partition),
+                Err(Stop::Limit(limit)) => return Err(limit),
+                Err(Stop::Failed(error)) => self.findings.add_unreadable(&partition.name, &error),
+            }
+        }
+        Ok(readable)
+    }
+
+    async fn search(&self, partition: &mut Partition, pass: Pass) -> Result<(), Stop> {
+        let Partition { name, offsets, searched } = partition;
+        match pass {
+            Pass::BeginAt(time) => {
+                let start = self.locate(name, time).await?.min(offsets.end);
+                *searched = start..start;
+            }
+            Pass::BackTo(_) if searched.start <= offsets.start => {}
+            Pass::BackTo(time) => {
+                let start = match time {
+                    Some(time) => self.locate(name, time).await?.min(searched.start),
+                    None => offsets.start,
+                };
+                self.read(name, start..searched.start).await?;
+                searched.start = start;
+            }
+            Pass::Queues => self.read_queues(name, offsets.clone()).await?,
+            Pass::Later => self.read(name, searched.end..offsets.end).await?,
+        }
+        self.check_matches()
+    }
+
+    async fn locate(&self, name: &PartitionName, time: Timestamp) -> Result<Offset, BrokerError> {
+        let Context { broker, session, .. } = &self.context;
+        let place = (name, Position::Timestamp(time));
+        Ok(broker.log().locate_anywhere(session, place, Duration::ZERO).await?.0)
+    }
+
+    async fn read(&self, name: &PartitionName, range: Range<Offset>) -> Result<(), Stop> {
+        let mut next = range.start;
+        while next < range.end {
             self.check_limits()?;
-            let fetching = scan::fetch_batches(&self.context, name, next, SEARCH_FETCH_BYTES);
-            let fetched = match fetching.await {
-                Ok(fetched) => fetched,
-                Err(BrokerError::Throttled(wait)) => {
-                    sleep(wait.max(limits::LEADER_RETRY)).await;
-                    continue;
+            let position = Position::Offset(next);
+            match scan::fetch_batches(&self.context, name, position, SEARCH_FETCH_BYTES).await {
+                Ok(fetched) if fetched.next_offset > next => {
+                    next = self.examine(name, fetched, range.end).await?;
                 }
+                // A new leader may show less than the old one for a moment.
+                Ok(_) => sleep(limits::LEADER_RETRY).await,
+                Err(BrokerError::Throttled(wait)) => sleep(wait.max(limits::LEADER_RETRY)).await,
                 Err(BrokerError::OffsetOutOfRange { log_start_offset, .. })
                     if log_start_offset > next =>
                 {
                     next = log_start_offset;
-                    continue;
                 }
                 Err(error) => return Err(error.into()),
-            };
-            if end.is_none() && fetched.unstable_offsets() > 0 {
-                let place = place(name);
-                self.findings.add_gap(format!("an open transaction hides the end of {place}"));
             }
-            log_start = fetched.log_start_offset;
-            let end = *end.get_or_insert(fetched.high_watermark);
-            let reached = self.examine(name, fetched, end).await?;
-            if reached <= next && next < end {
-                // A new leader may show less than the old one for a moment.
-                sleep(limits::LEADER_RETRY).await;
-            }
-            next = next.max(reached);
         }
-        self.check_matches()?;
-        let older_end = first.min(end.unwrap_or(first));
-        Ok((older_end > log_start).then_some(older_end))
-    }
-
-    async fn locate(&self, name: &PartitionName, at: Position) -> Result<Offset, BrokerError> {
-        let Context { broker, session, .. } = &self.context;
-        Ok(broker.log().locate_anywhere(session, (name, at), Duration::ZERO).await?.0)
+        Ok(())
     }
 
     /// Returns the offset up to which the records are examined.
@@ -183,16 +184,13 @@ impl Search {
             let _charge = charge;
             wanted.examine(batches, start_offset..next_offset.min(end))
         };
-        let mut examined = Thread::reserve(&self.context).await.run(examining).await?;
-        for found in &mut examined.matches {
-            found.message.topic.clone_from(&name.topic);
-            found.message.partition = name.partition.get();
-        }
-        self.findings.add_read(examined.next.distance_from(start_offset), bytes, examined.matches);
+        let examined = Thread::reserve(&self.context).await.run(examining).await?;
+        let records = examined.next.distance_from(start_offset);
+        self.findings.add_read(name, records, bytes, examined.matches);
         Ok(examined.next)
     }
 
-    fn check_limits(&self) -> Result<(), Stop> {
+    pub(super) fn check_limits(&self) -> Result<(), Stop> {
         self.check_matches()?;
         if self.findings.progress().bytes >= self.bytes_max {
             return Err(Stop::Limit(Limit::Bytes));
@@ -201,29 +199,24 @@ impl Search {
     }
 
     fn check_matches(&self) -> Result<(), Stop> {
-        if self.findings.progress().found > limits::TRACE_MESSAGES as u64 {
+        if self.findings.has_too_many() {
             return Err(Stop::Limit(Limit::Messages));
         }
         Ok(())
     }
 
     fn report(&self, limit: &Limit, searched_since: Option<Timestamp>) {
-        let (amount, advice) = match limit {
-            Limit::Time => (format!("{} s", self.time_max.as_secs()), "allow more seconds, or "),
-            Limit::Bytes => (format!("{} bytes", self.bytes_max), "allow more bytes, or "),
-            Limit::Messages => (format!("{} messages", limits::TRACE_MESSAGES), ""),
+        let amount = match limit {
+            Limit::Time => format!("{} s", self.time_max.as_secs()),
+            Limit::Bytes => format!("{} bytes", self.bytes_max),
+            Limit::Messages => format!("{} messages", limits::TRACE_MESSAGES),
         };
         let covered = match searched_since {
-            Some(since) => format!(", and has covered only the time since {}", time::show(since)),
+            Some(since) => format!(", and has gone back only to {}", time::show(since)),
             None => String::new(),
         };
         self.findings.add_stop(format!(
-            "the search stopped at its limit of {amount}{covered}; \
-             {advice}choose fewer topics or a shorter time"
+            "the search stopped at its limit of {amount}{covered}; choose fewer topics or another time"
         ));
     }
-}
-
-fn place(name: &PartitionName) -> String {
-    format!("{}/{}", name.topic, name.partition)
 }
