@@ -108,6 +108,16 @@ async fn fetch_reads_each_partition_once_and_a_limited_number_of_them() {
 }
 
 #[tokio::test]
+async fn fetch_that_needs_no_bytes_does_not_wait() {
+    let (cluster, mut wire) = node().await;
+    let request = fetch([0], 0).with_min_bytes(0).with_max_wait_ms(i32::MAX);
+    let fetching =
+        tokio::time::timeout(duramen_broker::limits::FETCH_WAIT_MAX / 2, wire.call(request, 12));
+    assert_eq!(fetching.await.unwrap().unwrap().responses[0].partitions[0].error_code, 0);
+    cluster.passed();
+}
+
+#[tokio::test]
 async fn fetch_that_waits_for_more_bytes_reads_each_batch_at_most_twice() {
     const BATCHES: usize = 30;
     let (cluster, mut wire) = node().await;

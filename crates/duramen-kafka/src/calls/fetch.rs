@@ -45,7 +45,8 @@ pub(super) async fn fetch(
 
 /// Java's consumer ends its session with a fetch without partitions, and waits for it.
 fn deadline(request: &FetchRequest, is_empty: bool) -> Instant {
-    let wait_ms = if is_empty { 0 } else { positive(request.max_wait_ms) };
+    let wait_ms =
+        if is_empty || request.min_bytes <= 0 { 0 } else { positive(request.max_wait_ms) };
     Instant::now() + Duration::from_millis(wait_ms).min(FETCH_WAIT_MAX)
 }
 
