@@ -15,6 +15,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from conftest import Cluster
+from http_api import Api
 from protocols.sqs import Client, connect
 from secured import wait_for
 from signing import collect, create_key, kill_leader, produce, run
@@ -242,6 +243,19 @@ def test_failed_message_reaches_the_dead_letter_queue_and_moves_back(sqs, suffix
         task = ended_task(dead)
         assert (task["Status"], task["ApproximateNumberOfMessagesMoved"], dead.counts()) == ("COMPLETED", 1, [0, 0, 0])
     assert bodies(queue.take()) == ["poison"]
+
+
+def test_only_a_redrive_policy_limits_the_receives(sqs, cluster):
+    def limit():
+        shown = Api(cluster.nodes[1]["http"]).get(f"/v1/queues/{queue.name}")["settings"]
+        return next(it["value"] for it in shown if it["name"] == "max.deliveries")
+
+    queue = Queue(sqs)
+    limits = [limit()]
+    for attributes in {"RedrivePolicy": redrive_to(Queue(sqs), 3)}, {"DelaySeconds": "1"}, {"RedrivePolicy": ""}:
+        queue.set_queue_attributes(Attributes=attributes)
+        limits.append(limit())
+    assert limits == ["unlimited", "3", "3", "unlimited"]
 
 
 def test_canceled_or_failed_move_loses_no_message(sqs, cluster):

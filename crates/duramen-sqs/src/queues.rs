@@ -181,6 +181,9 @@ impl Call {
     ) -> Result<Value, Failure> {
         let mut set = attributes::to_settings(values, queue.is_fifo())?;
         self.check_redrive(&queue.name, &set, queue.is_fifo()).await?;
+        if values.contains_key("RedrivePolicy") {
+            self.broker.queues().lift_delivery_limit(&mut set);
+        }
         set.extend([self.timestamp(TIMES[1])]);
         self.alter(&queue.name, set, Vec::new()).await?;
         Ok(json!({}))

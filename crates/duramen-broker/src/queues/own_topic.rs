@@ -20,6 +20,7 @@ use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::labels::{CREATED_FOR, TEMPORARY, is_topic_of};
 use crate::limits;
+use duramen_types::FeatureLevel;
 
 /// A queue to create, with the topics that exist for it.
 #[derive(Clone, Debug)]
@@ -64,6 +65,16 @@ impl OwnedQueue {
 }
 
 impl Queues {
+    /// Unless the settings name a topic for dead letters, lets a message return until it expires. The
+    /// clients of SQS and Azure could not see a dead letter.
+    pub fn lift_delivery_limit(&self, settings: &mut Settings) {
+        let is_possible =
+            self.gate.local().is_ok_and(|it| it.metadata().level() >= FeatureLevel::TEN);
+        if is_possible && keys::DEAD_LETTERS.topic(settings).is_none() {
+            settings.insert(keys::MAX_DELIVERIES.name().to_owned(), keys::UNLIMITED.to_owned());
+        }
+    }
+
     /// Creates a queue that reads the topic with its name, and that topic if it is missing. Returns
     /// `false` if the queue existed before. In both cases, the queue receives all later records.
     ///
@@ -74,9 +85,10 @@ impl Queues {
         &self,
         session: &Session,
         name: &str,
-        settings: Settings,
+        mut settings: Settings,
     ) -> Result<bool, BrokerError> {
         let local = self.gate.admit(session, Operation::Create, Resource::Queue(name))?;
+        self.lift_delivery_limit(&mut settings);
         let exists = || local.metadata().state().queues().get(name).is_some();
         if exists() || local.metadata().state().topic(name).is_some() {
             // Another node may have deleted them a moment ago.
