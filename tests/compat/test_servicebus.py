@@ -79,6 +79,19 @@ def test_annotations_and_footer_are_kept(client, receiver, name):
     assert (raw.annotations[b"a"], raw.delivery_annotations[b"d"], raw.footer[b"f"], raw.header.priority) == (1, 2, 3, 7)
 
 
+def test_locked_message_has_its_token_as_an_annotation(client, receiver, name):
+    send(client, name, "a")
+    [message] = receive(receiver)
+    assert message.raw_amqp_message.delivery_annotations == {b"x-opt-lock-token": message.lock_token}
+
+
+def test_address_of_rabbitmq_creates_no_queue(client, admin):
+    for address in "queues/jobs", "exchanges/x/k":
+        with pytest.raises(errors.ServiceBusError, match="addresses of RabbitMQ"):
+            send(client, address, "lost")
+    assert not [it for it in admin.list_queues() if it.name.startswith(("queues/", "exchanges/"))]
+
+
 def test_batch_arrives_in_order(client, receiver, name):
     send(client, name, [ServiceBusMessage(str(it)) for it in range(300)])
     assert [(str(it), it.sequence_number) for it in receive(receiver, 300)] == [(str(it), it + 1) for it in range(300)]

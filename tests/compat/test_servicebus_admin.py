@@ -155,7 +155,7 @@ def test_dev_creates_the_entities_of_the_emulators_file(tmp_path, capfd):
     file = tmp_path / "Config.json"
 
     def start(**namespace):
-        file.write_text(json.dumps({"UserConfig": {"Namespaces": [namespace]}}))
+        file.write_text("// Microsoft's own file has comments.\n" + json.dumps({"UserConfig": {"Namespaces": [namespace]}}))
         return Cluster(1, "--servicebus-config", str(file))
 
     with pytest.raises(RuntimeError):
@@ -168,6 +168,13 @@ def test_dev_creates_the_entities_of_the_emulators_file(tmp_path, capfd):
             assert [it.filter.properties for it in admin.list_rules("t", "s")] == [{"k": "<v>"}]
     finally:
         started.stop()
+
+
+def test_queue_with_which_nservicebus_checks_its_permissions_is_missing(admin):
+    with pytest.raises(ResourceNotFoundError):
+        admin.get_queue("$nservicebus-verification-queue")
+    with pytest.raises(HttpResponseError, match="letters"):
+        admin.create_queue("$nservicebus-verification-queue")
 
 
 def test_copies_of_rules_are_no_duplicates_of_each_other(admin, bus):

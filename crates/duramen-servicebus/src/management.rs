@@ -42,7 +42,7 @@ impl Service {
     pub(crate) fn admit(self, client: &Client, path: &str) -> Result<(), Failure> {
         match self {
             Self::Management => client.session(path).map(drop),
-            Self::Transactions if lock(&client.logins).is_empty() => client.session("").map(drop),
+            // The client for .NET declares a transaction before it sends a token. Its work needs one.
             Self::Tokens | Self::Transactions => Ok(()),
         }
     }

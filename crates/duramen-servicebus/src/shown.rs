@@ -66,6 +66,10 @@ impl Shown {
 
     pub(crate) fn deferred(mut self, token: Option<Value>) -> Self {
         self.0.annotate(STATE, DEFERRED);
+        self.locked(token)
+    }
+
+    pub(crate) fn locked(mut self, token: Option<Value>) -> Self {
         if let Some(token) = token {
             self.0.delivery_annotations.insert(Value::Symbol("x-opt-lock-token".into()), token);
         }

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::client::Client;
 use crate::client::link::Link;
-use crate::client::transactions::{Work, too_large, unknown, unsupported};
+use crate::client::transactions::{Work, too_large, undo, unknown, unsupported};
 use crate::entity::{Entity, Use, entity_of};
 use crate::error::{Condition, Failure};
 use crate::format::{Budget, decode};
@@ -28,16 +28,26 @@ pub(crate) async fn control(link: &Link, request: &Message) -> Result<DeliverySt
     };
     let (_, work, _) =
         lock(&client.transactions).0.remove(txn_id.as_slice()).ok_or_else(unknown)?;
-    if fail != Some(true) {
-        commit(link, work?).await?;
+    if fail == Some(true) {
+        undo(work);
+        return Ok(DeliveryState::Accepted(Accepted {}));
     }
-    Ok(DeliveryState::Accepted(Accepted {}))
+    let mut work = work?;
+    let delivery = work.delivery.take();
+    let committed = commit(link, work).await;
+    match delivery {
+        Some(delivery) if committed.is_ok() => delivery.confirm(),
+        Some(delivery) => delivery.give_back(),
+        None => {}
+    }
+    committed.map(|()| DeliveryState::Accepted(Accepted {}))
 }
 
 fn declare(client: &Client, request: &Declare) -> Result<DeliveryState, Failure> {
     if request.global_id.is_some() {
         return Err(Condition::NotImplemented.because("distributed transactions are not supported"));
     }
+    client.check_room(limits::ENTRY_BYTES)?;
     let open = &mut lock(&client.transactions).0;
     if open.len() >= limits::TRANSACTIONS_MAX {
         return Err(Condition::Limit.because("the connection has too many open transactions"));
@@ -50,7 +60,8 @@ fn declare(client: &Client, request: &Declare) -> Result<DeliveryState, Failure>
     Ok(DeliveryState::Declared(Declared { txn_id: id.into() }))
 }
 
-async fn commit(link: &Link, Work { settlement, sends, requests }: Work) -> Result<(), Failure> {
+async fn commit(link: &Link, work: Work) -> Result<(), Failure> {
+    let Work { settlement, sends, requests, .. } = work;
     if requests != 0 {
         return Err(Condition::NotAllowed.because("a request of the transaction has not succeeded"));
     }

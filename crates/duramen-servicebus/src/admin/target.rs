@@ -38,7 +38,8 @@ impl<'a> Target<'a> {
             ("$namespaceinfo", _) => Ok(Self::Namespace),
             ("$resources/queues", _) => Ok(Self::List(Kind::Queue, "")),
             ("$resources/topics", _) => Ok(Self::List(Kind::Topic, "")),
-            _ if path.is_empty() || path.contains('$') => Err(invalid()),
+            // NServiceBus checks its permissions by asking for the missing queue `$nservicebus-…`.
+            _ if path.is_empty() || (path.contains('$') && path.contains('/')) => Err(invalid()),
             (_, Some(topic)) => Ok(Self::List(Kind::Subscription, &path[..topic.len()])),
             _ => Ok(Self::Entity(path)),
         }
@@ -86,6 +87,7 @@ mod tests {
             ("A/rules", Some(Target::Entity("A/rules"))),
             ("A/Subscriptions", Some(Target::List(Kind::Subscription, "A"))),
             ("A/Subscriptions/B/Rules/$C", Some(Target::Rule("A/Subscriptions/B", "$C"))),
+            ("$check", Some(Target::Entity("$check"))),
             ("A/$DeadLetterQueue", None),
         ] {
             assert_eq!(Target::parse(path).ok(), expected);

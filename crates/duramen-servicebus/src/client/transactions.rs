@@ -1,12 +1,16 @@
 //! The work of open transactions, until their commit.
 
 use std::collections::BTreeMap;
+use std::sync::Weak;
 
 use duramen_broker::Receipt;
 use duramen_net::Charge;
 use duramen_queue::limits::SETTLE_BYTES_MAX;
+use fe2o3_amqp_types::definitions::Role;
+use fe2o3_amqp_types::messaging::DeliveryState;
 use tokio::time::Instant;
 
+use super::link::Link;
 use super::{Client, Verdict};
 use crate::error::{Condition, Failure};
 use crate::limits;
@@ -24,8 +28,34 @@ pub(crate) struct Transactions(
 pub(crate) struct Work {
     pub(crate) settlement: Option<(String, Receipt, Verdict, (Charge, Share))>,
     pub(crate) sends: Vec<(String, Payload)>,
+    /// The delivery of the settlement, if the client waits to hear of its end.
+    pub(crate) delivery: Option<OpenDelivery>,
     /// The requests that have arrived, but have not succeeded.
     pub(crate) requests: i64,
+}
+
+/// A delivery whose outcome belongs to a transaction. A client forgets a settled delivery, so it stays
+/// unsettled until the commit.
+pub(crate) struct OpenDelivery {
+    pub(crate) link: Weak<Link>,
+    pub(crate) id: u32,
+    pub(crate) receipt: Receipt,
+    pub(crate) confirmation: DeliveryState,
+}
+
+impl OpenDelivery {
+    pub(crate) fn confirm(self) {
+        if let Some(link) = self.link.upgrade().filter(|it| !it.has_left()) {
+            link.channel.settle(&Role::Sender, &[(self.id, self.confirmation)]);
+        }
+    }
+
+    /// Lets the client give the delivery another outcome.
+    pub(crate) fn give_back(self) {
+        if let Some(link) = self.link.upgrade() {
+            link.remember(self.id, self.receipt);
+        }
+    }
 }
 
 pub(crate) fn unsupported() -> Failure {
@@ -83,6 +113,12 @@ impl Transactions {
         })
     }
 
+    pub(crate) fn keep_open(&mut self, id: &[u8], delivery: OpenDelivery) {
+        if let Some((_, Ok(work), _)) = self.0.get_mut(id) {
+            work.delivery = Some(delivery);
+        }
+    }
+
     pub(crate) fn count_requests(&mut self, id: &[u8], change: i64) -> Result<(), Failure> {
         self.change(id, |work| {
             work.requests += change;
@@ -101,11 +137,23 @@ impl Transactions {
         change: impl FnOnce(&mut Work) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         let (_, work, _) = self.0.get_mut(id).ok_or_else(unknown)?;
-        change(work.as_mut().map_err(|it| it.clone())?)
-            .inspect_err(|failure| *work = Err(failure.clone()))
+        let result = change(work.as_mut().map_err(|it| it.clone())?);
+        if let Err(failure) = &result {
+            undo(std::mem::replace(work, Err(failure.clone())));
+        }
+        result
     }
 
     pub(crate) fn expire(&mut self) {
-        self.0.retain(|_, (since, ..)| since.elapsed() < limits::TRANSACTION_TIME);
+        let old =
+            self.0.extract_if(.., |_, (since, ..)| since.elapsed() >= limits::TRANSACTION_TIME);
+        old.for_each(|(_, (_, work, _))| undo(work));
+    }
+}
+
+/// Ends the work of a transaction without a commit.
+pub(crate) fn undo(work: Result<Work, Failure>) {
+    if let Ok(Work { delivery: Some(delivery), .. }) = work {
+        delivery.give_back();
     }
 }

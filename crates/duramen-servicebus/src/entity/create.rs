@@ -147,6 +147,10 @@ pub(crate) async fn at_first_use(
     let name = full.strip_suffix(DEAD_LETTERS).unwrap_or(&full);
     if queues.known_queue(user, name)?.is_none() {
         check_name(name)?;
+        if name.starts_with("queues/") || name.starts_with("exchanges/") {
+            let reason = "the addresses of RabbitMQ are not supported: use the name of a queue";
+            return Err(Condition::NotImplemented.because(reason));
+        }
         let mut settings = defaults(name, &path[..name.len()]);
         settings.insert(UNDECIDED.to_owned(), "true".to_owned());
         if let Some((parent, _)) = name.split_once(SUBSCRIPTIONS) {

@@ -7,7 +7,8 @@ use duramen_env::panics::lock;
 use duramen_env::{Boxed, TaskHandle};
 use fe2o3_amqp_types::definitions::Role;
 use fe2o3_amqp_types::messaging::{DeliveryState, TargetArchetype};
-use fe2o3_amqp_types::performatives::{Attach, Flow, Transfer};
+use fe2o3_amqp_types::performatives::{Attach, Disposition, Flow, Transfer};
+use fe2o3_amqp_types::transaction::TransactionalState;
 use tokio::sync::mpsc;
 
 use super::intake::Assembly;
@@ -16,6 +17,7 @@ use super::{requests, sender};
 use crate::client::Verdict;
 use crate::client::channel::{Channel, remaining};
 use crate::client::link::{Leaving, Link};
+use crate::client::transactions::OpenDelivery;
 use crate::error::{Condition, Failure};
 use crate::management::Service;
 use crate::{limits, settle};
@@ -106,31 +108,56 @@ impl Inlet {
         state: Option<&DeliveryState>,
     ) {
         let Kind::Messages(sender) = &self.kind else { return };
-        let client = self.link.client();
-        let answer = match state {
-            Some(state @ DeliveryState::TransactionalState(it)) => lock(&client.transactions)
-                .settle(client, &it.txn_id, &self.link.path, receipt, outcome)
-                .map(|()| state.clone()),
-            _ => {
-                let mut charge = client.requests.empty();
-                match client.reserve(&mut charge, outcome.bytes()).await {
-                    Ok(()) => {
-                        let confirmation = settle::confirmation(state);
-                        let disposed =
-                            Disposed { id, receipt, outcome, confirmation, _charge: charge };
-                        if sender.send(disposed).await.is_ok() {
-                            return;
-                        }
-                        Err(settle::lock_lost(false))
-                    }
-                    Err(failure) => Err(failure),
-                }
-            }
+        let passed = match state {
+            Some(DeliveryState::TransactionalState(it)) => self.enlist(id, receipt, outcome, it),
+            _ => self.pass_on(sender, id, receipt, outcome, state).await,
         };
-        self.link.channel.settle(
-            &Role::Sender,
-            id.map(|id| (id, answer.unwrap_or_else(|it| it.rejected()))).as_slice(),
-        );
+        if let (Some(id), Err(failure)) = (id, passed) {
+            self.link.channel.settle(&Role::Sender, &[(id, failure.rejected())]);
+        }
+    }
+
+    async fn pass_on(
+        &self,
+        sender: &mpsc::Sender<Disposed>,
+        id: Option<u32>,
+        receipt: Receipt,
+        outcome: Verdict,
+        state: Option<&DeliveryState>,
+    ) -> Result<(), Failure> {
+        let client = self.link.client();
+        let mut charge = client.requests.empty();
+        client.reserve(&mut charge, outcome.bytes()).await?;
+        let confirmation = settle::confirmation(state);
+        let disposed = Disposed { id, receipt, outcome, confirmation, _charge: charge };
+        sender.send(disposed).await.map_err(|_| settle::lock_lost(false))
+    }
+
+    /// Adds an outcome to its transaction.
+    fn enlist(
+        &self,
+        id: Option<u32>,
+        receipt: Receipt,
+        outcome: Verdict,
+        state: &TransactionalState,
+    ) -> Result<(), Failure> {
+        let client = self.link.client();
+        let mut transactions = lock(&client.transactions);
+        transactions.settle(client, &state.txn_id, &self.link.path, receipt, outcome)?;
+        let Some(id) = id else { return Ok(()) };
+        let own = state.outcome.clone().map(DeliveryState::from);
+        let confirmation = settle::confirmation(own.as_ref());
+        let link = Arc::downgrade(&self.link);
+        transactions.keep_open(&state.txn_id, OpenDelivery { link, id, receipt, confirmation });
+        self.link.channel.send(&Disposition {
+            role: Role::Sender,
+            first: id,
+            last: None,
+            settled: false,
+            state: Some(DeliveryState::TransactionalState(state.clone())),
+            batchable: false,
+        });
+        Ok(())
     }
 
     pub(crate) fn detach(self, closed: bool) {

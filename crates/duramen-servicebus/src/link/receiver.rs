@@ -227,14 +227,16 @@ impl Receiver<'_> {
         let mut sent = 0;
         let mut work = 0;
         for (delivery, receipt) in received.taken.deliveries.iter().zip(&receipts).take(wanted) {
+            let token = ids::token(entity.place(&received.source), receipt);
             let message = Shown::delivered(
                 entity,
                 &received,
                 delivery,
                 Some(started).filter(|_| !self.deletes),
             )
+            .locked((!self.deletes).then(|| Value::Uuid(token.into())))
             .encode(&mut work);
-            let tag = ids::tag(ids::token(entity.place(&received.source), receipt));
+            let tag = ids::tag(token);
             // A deleted message cannot go back, so it waits for credit.
             if self.deletes {
                 link.unless_left(link.wait_for(|it| it.left > 0)).await;
