@@ -69,6 +69,47 @@ def test_import_names_what_it_refuses_and_changes_nothing(api):
     assert call(api, "GET", "vhosts/refused") == 404
 
 
+def test_lists_are_filtered_and_sorted(cluster, api):
+    call(api, "PUT", "vhosts/lists")
+    channel = sender(addresses(cluster)[0], "lists")
+    for name, count in {"jobs.1": 2, "Jobs.2": 3, "old-jobs": 1, "jobsX1": 0}.items():
+        channel.queue_declare(name)
+        for _ in range(count):
+            channel.basic_publish("", name, "m")
+
+    def names(query):
+        return [it["name"] for it in call(api, "GET", f"queues/lists?page=1&{query}")["items"]]
+
+    assert names("use_regex=true&name=%5Ejobs%5C..*") == ["Jobs.2", "jobs.1"]
+    assert names("name=JOBS.1") == ["jobs.1"]
+    assert names("sort=messages&sort_reverse=true&page_size=3") == ["Jobs.2", "jobs.1", "old-jobs"]
+    assert names("sort=name&sort_reverse=true&page_size=1") == ["old-jobs"]
+    assert call(api, "GET", "exchanges/lists?page=1&use_regex=true&name=fan.*t")["filtered_count"] == 1
+    for query in "page=1&use_regex=true&name=(", "page=1&use_regex=true&name=%5Cw%7B999%7D%7B999%7D", "page=first":
+        assert call(api, "GET", f"queues/lists?{query}")["error"] == "bad_request"
+
+
+def test_each_node_reports_the_rates_of_a_queue(cluster, name):
+    """An autoscaler takes a missing rate for 0."""
+    channel = sender(addresses(cluster)[0], "/")
+    channel.queue_declare(name)
+
+    def has_rates(node):
+        channel.basic_publish("", name, "m")
+        channel.basic_get(name, auto_ack=True)
+        stats = call(Api(node["http"]), "GET", f"queues/%2F/{name}")["message_stats"]
+        return all(stats.get(f"{it}_details", {}).get("rate") for it in ["publish", "deliver_get", "ack"])
+
+    wait_for(lambda: all(map(has_rates, cluster.nodes.values())))
+
+
+def test_health_probes_pass(cluster, api):
+    for check in "alarms", "local-alarms", "virtual-hosts", "ready-to-serve-clients", "protocol-listener/amqp":
+        assert call(api, "GET", f"health/checks/{check}") == {"status": "ok"}
+    assert call(api, "GET", "health/checks/protocol-listener/mqtt") == 404
+    assert [it["running"] for it in call(api, "GET", "nodes")] == [True] * len(cluster.nodes)
+
+
 def test_objects_are_created_and_deleted(api):
     bindings = "bindings/%2F/e/made/q/made"
     assert [call(api, "PUT", f"{it}/%2F/made", {"type": "direct"}) for it in ["exchanges", "queues"] * 2] == [201, 201, 204, 204]

@@ -14,12 +14,13 @@ use duramen_topology::{Declaration, ExchangeType, names};
 use crate::error::{Code, Failure};
 use crate::format::{as_integer, as_text, exact_short};
 use crate::labels::{
-    CONSUMER_TIMEOUT, DEAD_EXCHANGE, DEAD_ROUTING_KEY, DELIVERY_LIMIT, EXPIRES, MAX_LENGTH,
-    MAX_LENGTH_BYTES, MAX_PRIORITY, MESSAGE_TTL, OVERFLOW, QUEUE_TYPE, SINGLE_CONSUMER,
+    ARGUMENTS, CONSUMER_TIMEOUT, DEAD_EXCHANGE, DEAD_ROUTING_KEY, DELIVERY_LIMIT, EXPIRES,
+    MAX_LENGTH, MAX_LENGTH_BYTES, MAX_PRIORITY, MESSAGE_TTL, OVERFLOW, PREFIX, QUEUE_TYPE,
+    SINGLE_CONSUMER,
 };
 
 /// Arguments that only tell RabbitMQ how to store a queue.
-pub(crate) const STORAGE_HINTS: [&str; 9] = [
+pub(crate) const STORAGE_HINTS: [&str; 14] = [
     "x-queue-mode",
     "x-queue-version",
     "x-queue-master-locator",
@@ -27,7 +28,12 @@ pub(crate) const STORAGE_HINTS: [&str; 9] = [
     "x-quorum-initial-group-size",
     "x-quorum-target-group-size",
     "x-max-in-memory-length",
+    "x-max-in-memory-bytes",
     "x-ha-policy",
+    "x-ha-policy-params",
+    "x-ha-mode",
+    "x-ha-params",
+    "x-ha-sync-mode",
     "x-dead-letter-strategy",
 ];
 
@@ -43,7 +49,12 @@ pub(crate) fn of_queue(arguments: &FieldTable) -> Result<Settings, Failure> {
             ("x-message-ttl", _) => (MESSAGE_TTL, number(0, MILLIS_END)?),
             ("x-expires", _) => (EXPIRES, number(1, MILLIS_END)?),
             ("x-max-priority", _) => (MAX_PRIORITY, number(0, 255)?),
-            ("x-delivery-limit", _) if as_integer(value) == Some(-1) => continue,
+            // A lower limit than the declared one would drop messages too early.
+            ("x-delivery-limit", _)
+                if as_integer(value).is_some_and(|it| it == -1 || it > DELIVERY_LIMIT_END) =>
+            {
+                continue;
+            }
             ("x-delivery-limit", _) => (DELIVERY_LIMIT, number(0, DELIVERY_LIMIT_END)?),
             ("x-dead-letter-exchange", _) => (DEAD_EXCHANGE, short_text(name, value)?),
             ("x-dead-letter-routing-key", _) => (DEAD_ROUTING_KEY, short_text(name, value)?),
@@ -91,6 +102,8 @@ pub(crate) fn of_exchange(host: &str, declare: &exchange::Declare) -> Result<Dec
                 alternate = Some(names::full(host, &short_text(name, value)?).into_owned())
             }
             "x-delayed-type" if is_delaying => kind = as_text(value).unwrap_or_default(),
+            // Some programs pass the same arguments to their queue and their exchange.
+            _ if is_of_queue(name) => {}
             _ if name.starts_with("x-") => {
                 return Err(Failure::unsupported(format!("the exchange argument '{name}'")));
             }
@@ -111,6 +124,12 @@ pub(crate) fn of_exchange(host: &str, declare: &exchange::Declare) -> Result<Dec
         is_delaying,
         alternate,
     })
+}
+
+/// Whether an argument means something only to a queue.
+fn is_of_queue(name: &str) -> bool {
+    let is_label = |key: &&str| key.strip_prefix(PREFIX) == Some(name);
+    STORAGE_HINTS.contains(&name) || ARGUMENTS.iter().chain([&QUEUE_TYPE]).any(is_label)
 }
 
 /// The arguments of a consumer.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use amq_protocol::protocol::AMQPClass;
 use amq_protocol::protocol::connection::{AMQPMethod as Method, Close, CloseOk, UpdateSecretOk};
@@ -112,7 +113,8 @@ async fn serve(
     client.outbox.send(0, &AMQPClass::Connection(last));
     client.outbox.close();
     drop(timeout(limits::CLOSE_LINGER, writer.finished()).await);
-    linger(reader.into_stream()).await;
+    let wait = if ended.is_ok() { limits::LATE_FRAMES_WAIT } else { limits::CLOSE_LINGER };
+    linger(reader.into_stream(), wait).await;
     ended
 }
 
@@ -134,7 +136,7 @@ async fn open(
             drop(
                 timeout(limits::CLOSE_LINGER, handshake::send(&mut stream, close(&failure))).await,
             );
-            linger(stream).await;
+            linger(stream, limits::CLOSE_LINGER).await;
             Err(failure)
         }
     }
@@ -146,8 +148,8 @@ fn close(failure: &Failure) -> Method {
 }
 
 /// Discards further input. Closing a socket with unread input could destroy the last frames.
-async fn linger(mut stream: impl AsyncRead + Unpin) {
-    drop(timeout(limits::CLOSE_LINGER, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await);
+async fn linger(mut stream: impl AsyncRead + Unpin, wait: Duration) {
+    drop(timeout(wait, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await);
 }
 
 /// The tasks of a connection's channels.

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use duramen_broker::labels::amqp;
 use duramen_metadata::aliases::amqp::USUAL_DELIVERIES;
 use duramen_metadata::{Queue, Settings};
+use duramen_queue::Delivery;
 use duramen_queue::keys::{self, One};
 use duramen_topology::names;
 use duramen_types::{QueueId, label};
@@ -30,6 +31,21 @@ pub(crate) use duramen_broker::labels::amqp::{
 pub(crate) use duramen_broker::labels::topic_name;
 pub(crate) use duramen_metadata::Holder;
 pub(crate) use duramen_topology::labels::{AUTO_DELETE, DURABLE, ID, MAX_PRIORITY};
+
+/// The labels of the arguments that a repeated declaration must not change.
+pub(crate) const ARGUMENTS: [&str; 11] = [
+    MESSAGE_TTL,
+    EXPIRES,
+    MAX_PRIORITY,
+    DELIVERY_LIMIT,
+    DEAD_EXCHANGE,
+    DEAD_ROUTING_KEY,
+    MAX_LENGTH,
+    MAX_LENGTH_BYTES,
+    OVERFLOW,
+    SINGLE_CONSUMER,
+    CONSUMER_TIMEOUT,
+];
 
 /// Returns the number of topics of a queue with this `x-max-priority` below feature level 9.
 pub(crate) fn levels(priority_max: u8) -> usize {
@@ -98,6 +114,19 @@ impl Declared {
     pub(crate) fn limits_deliveries(&self) -> bool {
         let deliveries = keys::MAX_DELIVERIES.text(&self.0.settings).parse::<u16>();
         self.has(DELIVERY_LIMIT) || deliveries.is_ok_and(|it| it != USUAL_DELIVERIES)
+    }
+
+    /// Returns the header `x-delivery-count`: how often a message has come back before this delivery.
+    pub(crate) fn delivery_count(&self, delivery: &Delivery) -> Option<i64> {
+        let count = if self.has(DELIVERY_LIMIT) {
+            i64::from(delivery.attempt) - 1
+        } else if self.label(QUEUE_TYPE) == Some("quorum") {
+            // Without a limit, a requeue is no failed attempt.
+            i64::from(delivery.id.number) - 1
+        } else {
+            0
+        };
+        (count > 0).then_some(count)
     }
 
     /// Whether the listeners must find the expired messages themselves.

@@ -111,6 +111,15 @@ pub(crate) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the channels of a closed connection may take to finish their commands.
 pub(crate) const CLOSE_WAIT: Duration = Duration::from_secs(120);
 
+/// How long a client may go on sending after its own close. amqplib sends what it has buffered.
+pub(crate) const LATE_FRAMES_WAIT: Duration = Duration::from_secs(10);
+
+/// Size of the pattern that filters a list of the management API.
+pub(crate) const NAME_PATTERN_BYTES: usize = 1 << 10;
+
+/// Memory of such a pattern when it is compiled.
+pub(crate) const NAME_AUTOMATON_BYTES: usize = 1 << 20;
+
 /// How long a client has to read the reason for the end of its connection.
 pub(crate) const CLOSE_LINGER: Duration = Duration::from_secs(1);
 

@@ -5,6 +5,8 @@ mod bindings;
 mod cluster;
 mod definitions;
 mod format;
+mod health;
+mod lists;
 mod objects;
 
 use std::borrow::Cow;
@@ -23,9 +25,10 @@ use crate::node::client::{Agreement, Client, Peer};
 
 enum Reply {
     Json(Value),
-    List(Vec<Value>),
     /// JSON with many items, which would need ten times the memory as a tree.
     Text(String),
+    /// The reason why a health check has failed.
+    Unhealthy(String),
     Created,
     Done,
 }
@@ -42,9 +45,7 @@ pub(crate) async fn answer(node: Arc<Node>, request: ManagementRequest) -> (u16,
     let call = Call { node, request };
     let (status, body) = match Box::pin(call.route()).await {
         Ok(Reply::Json(value)) => (200, value),
-        Ok(Reply::List(mut items)) => {
-            (200, call.page(&mut items, |it| it["name"].as_str().unwrap_or_default()).with(items))
-        }
+        Ok(Reply::Unhealthy(reason)) => (503, json!({"status": "failed", "reason": reason})),
         Ok(Reply::Text(text)) => return (200, text.into()),
         Ok(Reply::Created) => return (201, Bytes::new()),
         Ok(Reply::Done) => return (204, Bytes::new()),
@@ -80,6 +81,10 @@ impl Call {
             ["definitions", ref rest @ ..] => Box::pin(self.definitions(method, rest)).await,
             _ => Box::pin(self.cluster(method, &parts)).await,
         }
+    }
+
+    fn list(&self, items: Vec<Value>) -> Answer {
+        Ok(Reply::Json(self.selection()?.apply(items)))
     }
 
     fn unknown(&self) -> Failure {
@@ -128,37 +133,5 @@ impl Call {
             _ => Err(Code::PreconditionFailed
                 .because(format!("the body may have {} bytes", limits::METHOD_BYTES_MAX))),
         }
-    }
-
-    /// Reduces a list to the page that the query selects.
-    fn page<T>(&self, items: &mut Vec<T>, name_of: fn(&T) -> &str) -> Page {
-        let number = |name| Some(self.parameter(name)?.parse::<usize>().ok()?.max(1));
-        let Some(page) = number("page") else { return Page(None) };
-        let (total, size) = (items.len(), number("page_size").unwrap_or(100));
-        if let Some(part) = self.parameter("name") {
-            items.retain(|item| name_of(item).contains(&*part));
-        }
-        let filtered = items.len();
-        items.drain(..filtered.min(size.saturating_mul(page - 1)));
-        items.truncate(size);
-        Page(Some(json!({
-            "item_count": items.len(),
-            "filtered_count": filtered,
-            "total_count": total,
-            "page": page,
-            "page_size": size,
-            "page_count": filtered.div_ceil(size),
-        })))
-    }
-}
-
-/// The numbers of a page, if the query asks for one.
-struct Page(Option<Value>);
-
-impl Page {
-    fn with(self, items: Vec<Value>) -> Value {
-        let Some(mut page) = self.0 else { return items.into() };
-        page["items"] = items.into();
-        page
     }
 }

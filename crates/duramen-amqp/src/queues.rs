@@ -15,32 +15,13 @@ use crate::deliveries::ready_messages;
 use crate::error::{Code, Failure, ignore_missing};
 use crate::format::short;
 use crate::labels::{
-    self, AUTO_DELETE, CONSUMER_TIMEOUT, DEAD_EXCHANGE, DEAD_ROUTING_KEY, DELIVERY_LIMIT, DURABLE,
-    Declared, EXCHANGE_PREFIX, EXPIRES, MAX_LENGTH, MAX_LENGTH_BYTES, MAX_PRIORITY, MESSAGE_TTL,
-    OVERFLOW, SINGLE_CONSUMER,
+    self, ARGUMENTS, AUTO_DELETE, DURABLE, Declared, EXCHANGE_PREFIX, SINGLE_CONSUMER,
 };
 use crate::node::client::Client;
 use crate::node::{Node, with_retries};
 
 /// The name under which a channel receives replies without declaring a queue.
 pub(crate) const DIRECT_REPLY_TO: &str = "amq.rabbitmq.reply-to";
-
-/// The labels that a repeated declaration must not change.
-const COMPARED: [&str; 13] = [
-    DURABLE,
-    AUTO_DELETE,
-    MESSAGE_TTL,
-    EXPIRES,
-    MAX_PRIORITY,
-    DELIVERY_LIMIT,
-    DEAD_EXCHANGE,
-    DEAD_ROUTING_KEY,
-    MAX_LENGTH,
-    MAX_LENGTH_BYTES,
-    OVERFLOW,
-    SINGLE_CONSUMER,
-    CONSUMER_TIMEOUT,
-];
 
 /// The numbers of a queue's messages.
 #[derive(Clone, Copy, Debug, Default)]
@@ -144,9 +125,7 @@ impl Client {
             );
             return Err(Code::ResourceLocked.because(reason));
         }
-        // Every queue from another protocol is durable, and accepts a plain declaration.
-        let compared = if queue.is_from_amqp() { &COMPARED[..] } else { &COMPARED[1..] };
-        check_equivalent(&queue, &wanted, compared)?;
+        check_equivalent(&queue, &wanted)?;
         if declare.exclusive {
             self.node.broker.queues().hold(&queue.0);
         }
@@ -169,7 +148,7 @@ impl Client {
         if let Some(queue) = &found
             && queue.is_lingering()
             && !is_exclusive
-            && check_equivalent(queue, wanted, &COMPARED).is_ok()
+            && check_equivalent(queue, wanted).is_ok()
         {
             authorize_own_topic(&self.session(), name)?;
             if queues.revive(&queue.0).await?
@@ -304,13 +283,16 @@ impl Node {
 }
 
 /// Checks that a repeated declaration has the labels of the first one.
-fn check_equivalent(found: &Declared, wanted: &Settings, keys: &[&str]) -> Result<(), Failure> {
+fn check_equivalent(found: &Declared, wanted: &Settings) -> Result<(), Failure> {
     let wanted = |key: &str| wanted.get(key).map(String::as_str);
     let differs = |key: &str| match key {
+        // Every queue from another protocol is durable, and accepts a plain declaration.
+        DURABLE if !found.is_from_amqp() => false,
         DURABLE | AUTO_DELETE | SINGLE_CONSUMER => found.is_set(key) != wanted(key).is_some(),
         _ => found.label(key) != wanted(key),
     };
-    let Some(key) = keys.iter().find(|key| differs(key)) else { return Ok(()) };
+    let mut keys = [DURABLE, AUTO_DELETE].into_iter().chain(ARGUMENTS);
+    let Some(key) = keys.find(|key| differs(key)) else { return Ok(()) };
     Err(inequivalent(
         found.name(),
         key.trim_start_matches(labels::PREFIX),

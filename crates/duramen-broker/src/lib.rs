@@ -73,7 +73,7 @@ pub use exchanges::routing::{Routable, Route, Routed, is_routable};
 pub use faults::{Call, CallFaults, Cut, FetchFault, ProduceFault};
 pub use features::StartOptions;
 pub use forward::values::{
-    Consumers, Fetched, ListedTransaction, Membership, Position, Produced, Stability,
+    Consumers, Fetched, ListedTransaction, Membership, Position, Produced, Rates, Stability,
 };
 pub use groups::{
     Assignment, Beat, ClassicDescription, ConsumerAnswer, ConsumerDescription, ConsumerHeartbeat,

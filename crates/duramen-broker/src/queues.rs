@@ -29,6 +29,7 @@ mod outputs;
 pub(crate) mod own_topic;
 pub(crate) mod owners;
 pub(crate) mod permissions;
+mod rates;
 mod reaper;
 mod receive;
 mod removal;

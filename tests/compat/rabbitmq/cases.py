@@ -3,12 +3,12 @@
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from . import deliveries, methods
+from . import deliveries, methods, quorum
 from .stage import run
 
 RECORDED, DIFFERENCES = (Path(__file__).with_name(name) for name in ["recorded.txt", "differences.txt"])
 
-CASES = {name: (case, False) for name, case in (methods.CASES | deliveries.CASES).items()}
+CASES = {name: (case, False) for name, case in (methods.CASES | deliveries.CASES | quorum.CASES).items()}
 CASES |= {f"{name}, exclusive": (case, True) for name, case in deliveries.CASES.items()}
 
 

@@ -96,7 +96,10 @@ def main():
     if not set(args.suites) <= set(SUITES) or ("record" in args.suites and not args.rabbitmq):
         parser.error("the suites are go, kombu and celery, and with --rabbitmq also record")
     if not args.isolated:
-        install()
+        if args.rabbitmq:
+            brokers.install_rabbitmq()
+        if args.suites != ["record"]:
+            install()
         os.execvp("unshare", ["unshare", "--map-root-user", "--net", sys.executable, "-m", "rabbitmq.run", "--isolated", *sys.argv[1:]])
     subprocess.run("ip link set lo up".split(), check=True)
     exceptions, has_failed = (ROOT / "docs/internals/client-tests.md").read_text(), False

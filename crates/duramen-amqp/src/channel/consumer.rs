@@ -21,7 +21,7 @@ use super::feed::Feed;
 use crate::deliveries::{ConsumerId, Deliveries, Ended, Lease};
 use crate::error::{Code, Failure};
 use crate::format::{Content, short};
-use crate::labels::{DELIVERY_LIMIT, Declared};
+use crate::labels::Declared;
 use crate::message::Message;
 use crate::node::{Node, with_retries};
 use crate::queues::DIRECT_REPLY_TO;
@@ -243,9 +243,8 @@ impl Node {
                     dead.push((lease, letter));
                 }
                 None => {
-                    if queue.has(DELIVERY_LIMIT) && delivery.attempt > 1 {
-                        let failures = AMQPValue::LongLongInt(i64::from(delivery.attempt) - 1);
-                        message.set_header("x-delivery-count", failures);
+                    if let Some(count) = queue.delivery_count(delivery) {
+                        message.set_header("x-delivery-count", AMQPValue::LongLongInt(count));
                     }
                     let properties = message.encode_properties();
                     message.headers = None;

@@ -7,6 +7,8 @@ use duramen_topology::Change;
 use duramen_topology::names::{self, DEFAULT_HOST};
 use serde_json::{Value, json};
 
+use super::health::node_name;
+use super::objects::RATES;
 use super::{Answer, Call, Reply};
 use crate::error::{Code, Failure};
 use crate::node::client::Client;
@@ -14,6 +16,8 @@ use crate::node::with_retries;
 
 /// The version whose API this is. With a later one, clients would set policies for delivery limits.
 pub(super) const VERSION: &str = "3.13.0";
+
+const CLUSTER_NAME: &str = "duramen";
 
 /// NServiceBus takes `stream_queue` as the sign that dead letters are safe, and does not use streams.
 const FEATURE_FLAGS: [&str; 3] = ["implicit_default_bindings", "quorum_queue", "stream_queue"];
@@ -23,6 +27,11 @@ impl Call {
         let session = &self.request.session;
         Ok(match (method, path) {
             ("GET", ["overview"]) => Reply::Json(self.overview().await?),
+            ("GET", ["cluster-name"]) => Reply::Json(json!({"name": CLUSTER_NAME})),
+            ("GET", ["nodes"]) => self.list(self.nodes().await?)?,
+            ("GET", ["health", "checks", check @ ..] | ["healthchecks", check @ ..]) => {
+                self.check_health(check).await?
+            }
             ("GET", ["whoami"]) => {
                 let tag = if session.allows(Operation::Alter, Resource::Cluster) {
                     "administrator"
@@ -31,24 +40,24 @@ impl Call {
                 };
                 Reply::Json(json!({"name": session.name(), "tags": [tag]}))
             }
-            ("GET", ["feature-flags"]) => Reply::List(
-                FEATURE_FLAGS.map(|name| json!({"name": name, "state": "enabled"})).into(),
-            ),
+            ("GET", ["feature-flags"]) => self
+                .list(FEATURE_FLAGS.map(|name| json!({"name": name, "state": "enabled"})).into())?,
             ("GET", ["policies", host @ ..]) => {
-                self.scope(host).await.map(|_| Reply::List(Vec::new()))?
+                self.scope(host).await?;
+                self.list(Vec::new())?
             }
             ("GET", ["aliveness-test", host]) => {
                 self.scope(&[host]).await?;
                 self.node.broker.metadata().refresh().await?;
                 Reply::Json(json!({"status": "ok"}))
             }
-            ("GET", ["vhosts"]) => Reply::List(self.hosts()?),
+            ("GET", ["vhosts"]) => self.list(self.hosts()?)?,
             ("GET", ["vhosts", host]) => Reply::Json(json!({"name": self.scope(&[host]).await?})),
             ("PUT", ["vhosts", host]) => self.create_host(host).await?,
             ("DELETE", ["vhosts", host]) => self.delete_host(host).await?,
-            ("GET", ["connections"]) => Reply::List(
+            ("GET", ["connections"]) => self.list(
                 self.clients(Operation::Describe)?.iter().map(|it| connection(it)).collect(),
-            ),
+            )?,
             ("DELETE", ["connections", name]) => {
                 let found = self
                     .clients(Operation::Alter)?
@@ -69,17 +78,21 @@ impl Call {
             |field: &str| queues.iter().filter_map(|queue| queue[field].as_u64()).sum::<u64>();
         let totals =
             ["messages", "messages_ready", "messages_unacknowledged"].map(|it| (it, sum(it)));
+        let rates = RATES.map(|name| {
+            let each = queues.iter().filter_map(|it| it["message_stats"][name]["rate"].as_f64());
+            (name, json!({"rate": each.fold(0.0, |sum, rate| sum + rate)}))
+        });
         Ok(json!({
             "product_name": "Duramen",
             "product_version": VERSION,
             "rabbitmq_version": VERSION,
             "management_version": VERSION,
             "duramen_version": env!("CARGO_PKG_VERSION"),
-            "cluster_name": "duramen",
-            "node": format!("duramen@{}", self.node.broker.peers().node_id()),
-            "rates_mode": "none",
+            "cluster_name": CLUSTER_NAME,
+            "node": node_name(self.node.broker.peers().node_id()),
+            "rates_mode": "basic",
             "disable_stats": false,
-            "message_stats": {},
+            "message_stats": Value::from_iter(rates),
             "queue_totals": Value::from_iter(totals),
             "object_totals": {
                 "queues": queues.len(),

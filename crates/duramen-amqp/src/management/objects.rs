@@ -1,10 +1,11 @@
 //! The routes of queues and exchanges.
 
 use amq_protocol::protocol::{exchange, queue};
-use duramen_broker::{Operation, Resource};
+use duramen_broker::{Operation, Rates, Resource};
 use duramen_topology::names::{self, exchange_queue};
 use duramen_topology::{Declaration, Destination};
 use futures::StreamExt as _;
+use futures::future::join;
 use serde_json::{Value, json};
 
 use super::format::{self, Object};
@@ -12,6 +13,9 @@ use super::{Answer, Call, Reply};
 use crate::error::Failure;
 use crate::labels::Declared;
 use crate::limits;
+
+/// The fields of `message_stats` for the received, the delivered and the acknowledged messages.
+pub(super) const RATES: [&str; 3] = ["publish_details", "deliver_get_details", "ack_details"];
 
 impl Call {
     /// Whether a list for a virtual host shows a queue, or the exchange with its permissions.
@@ -57,9 +61,10 @@ impl Call {
         let deadline = tokio::time::Instant::now() + limits::COUNT_WAIT;
         let mut calls = Vec::new();
         let stored: Vec<_> = queues.iter().map(|it| it.0.clone()).collect();
-        for (consumers, queue) in
-            self.node.broker.queues().known_consumers(&stored).await.into_iter().zip(queues)
-        {
+        let names: Vec<String> = queues.iter().map(|it| it.name().to_owned()).collect();
+        let all = self.node.broker.queues();
+        let (consumers, rates) = join(all.known_consumers(&stored), all.known_rates(&names)).await;
+        for ((queue, consumers), rates) in queues.into_iter().zip(consumers).zip(rates) {
             calls.push(async move {
                 let mut value = format::of_queue(&queue);
                 value["exclusive"] = queue.owner().is_some().into();
@@ -74,17 +79,37 @@ impl Call {
                     value["messages_ready"] = counts.ready.into();
                     value["messages_unacknowledged"] = counts.leased.into();
                 }
+                if let Some(Rates { received, done }) = rates {
+                    for (name, rate) in RATES.into_iter().zip([received, done, done]) {
+                        value["message_stats"][name] = json!({"rate": rate});
+                    }
+                }
                 value
             });
         }
         futures::stream::iter(calls).buffered(limits::TOPICS_IN_PARALLEL).collect().await
     }
 
+    /// Counts only the queues of the page, unless their order needs the counts.
+    async fn list_queues(&self, host: Option<&str>) -> Answer {
+        let selection = self.selection()?;
+        let mut queues = self.visible_queues(host)?;
+        let total = queues.len();
+        queues.retain(|it| selection.selects(it.local_name()));
+        if selection.sorts_by_field() {
+            let mut items = self.with_counts(queues).await;
+            selection.sort(&mut items);
+            let filtered = selection.cut(&mut items);
+            return Ok(Reply::Json(selection.answer(items, filtered, total)));
+        }
+        queues.sort_by(|one, other| one.local_name().cmp(other.local_name()));
+        let filtered = selection.cut(&mut queues);
+        Ok(Reply::Json(selection.answer(self.with_counts(queues).await, filtered, total)))
+    }
+
     pub(super) async fn queues(&self, method: &str, path: &[&str]) -> Answer {
         let [host, name, ref rest @ ..] = *path else {
-            let mut queues = self.visible_queues(self.listed(method, path).await?)?;
-            let page = self.page(&mut queues, Declared::local_name);
-            return Ok(Reply::Json(page.with(self.with_counts(queues).await)));
+            return self.list_queues(self.listed(method, path).await?).await;
         };
         let client = self.client(host).await?;
         if method == "PUT" && rest.is_empty() {
@@ -116,7 +141,7 @@ impl Call {
     pub(super) async fn exchanges(&self, method: &str, path: &[&str]) -> Answer {
         let [host, name, ref rest @ ..] = *path else {
             let all = self.visible_exchanges(self.listed(method, path).await?)?;
-            return Ok(Reply::List(all.iter().map(format::of_exchange).collect()));
+            return self.list(all.iter().map(format::of_exchange).collect());
         };
         let client = self.client(host).await?;
         if method == "PUT" && rest.is_empty() {

@@ -44,6 +44,7 @@ impl Dispatch {
             PeerCall::Activity(queues) => {
                 Ok(Answer::Activity(features.queues.activities(&queues).collect()))
             }
+            PeerCall::Rates(names) => Ok(Answer::Rates(features.queues.own_rates(local, &names))),
             PeerCall::Store => Ok(Answer::Store(features.tier.store_state())),
             PeerCall::Object(key) => Ok(Answer::Object(features.tier.presence(local, &key).await)),
             PeerCall::Tier(id) => Ok(Answer::Tier(retention::describe_tier(local, id).await?)),

@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::values::{
-    Activity, Consumers, Fetched, ListedTransaction, Position, Produced, TransactionCall,
+    Activity, Consumers, Fetched, ListedTransaction, Position, Produced, Rates, TransactionCall,
 };
 use crate::access::authorize::{Operation, Origin, ResourceKind};
 use crate::error::BrokerError;
@@ -53,6 +53,8 @@ pub(crate) enum PeerCall {
     Activity(Vec<QueueId>),
     /// Asks a partition's leader what its tier holds. Needs feature level 14.
     Tier(TopicPartition),
+    /// Asks for the called node's share of the rates of some queues. Needs feature level 14.
+    Rates(Vec<String>),
 }
 
 /// A call for a queue in memory. The calling node has authorized it.
@@ -125,6 +127,7 @@ pub(crate) enum Answer {
     Object(Presence),
     Activity(Vec<Activity>),
     Tier(LeaderTier),
+    Rates(Vec<Option<Rates>>),
 }
 
 /// The tier of a partition, as its leader knows it.
@@ -392,6 +395,12 @@ mod tests {
         check::<Answer>(&[16, 1, 2, 3], tier);
         check::<Failure>(&[16, 1, b'x'], "Tier");
         assert_eq!(encode(&Failure::Tier("x".into()).at_level(FeatureLevel::THIRTEEN))[..], [0, 0]);
+    }
+
+    #[test]
+    fn rates_have_fixed_bytes() {
+        check::<PeerCall>(&[14, 1, 1, b'q'], "Rates");
+        check::<Answer>(&[17, 1, 1, 0, 0, 0, 64, 0, 0, 0, 0], "received: 2.0, done: 0.0");
     }
 
     #[test]

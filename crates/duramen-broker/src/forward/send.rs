@@ -147,6 +147,7 @@ pub(crate) async fn send(
         | PeerCall::Store
         | PeerCall::Object(_)
         | PeerCall::Tier(_)
+        | PeerCall::Rates(_)
         | PeerCall::CleanOffset(..) => Duration::ZERO,
     };
     match forward(local, node, format::encode(&call), wait).await {

@@ -84,6 +84,15 @@ pub struct Fetched {
     pub nearer_node: Option<NodeId>,
 }
 
+/// The messages of a queue in each second of the last measured step.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Rates {
+    /// Those that have arrived.
+    pub received: f32,
+    /// Those that workers have finished.
+    pub done: f32,
+}
+
 /// A producer's claim that a participant belongs to its transaction.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Membership {

@@ -11,6 +11,7 @@ use super::Queues;
 use crate::access::authorize::{Operation, Resource};
 use crate::access::session::Session;
 use crate::error::BrokerError;
+use crate::forward::values::Rates;
 use crate::limits::QUEUE_METRICS_MAX;
 use crate::series::{STEP_MS, Samples, Table, float};
 
@@ -61,6 +62,13 @@ impl History {
             state.totals.insert(ledger, totals);
         }
         state.table.record(step, queues.into_iter());
+    }
+
+    /// Returns the rates of the last step, unless that is too long ago.
+    pub(super) fn rates(&self, name: &str, current_step: u64) -> Option<Rates> {
+        let state = lock(&self.0);
+        let [_, _, received, done] = state.table.current(&name.to_owned())?;
+        (state.step.abs_diff(current_step) <= 2).then_some(Rates { received, done })
     }
 }
 

@@ -8,6 +8,7 @@ use duramen_command::context::Context;
 use duramen_command::error::CliError;
 use duramen_command::http_client::HttpClient;
 use http::{Method, StatusCode};
+use jsonc_parser::{ParseOptions, parse_to_serde_value};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use quick_xml::escape::{escape, unescape};
 use serde_json::Value;
@@ -43,8 +44,10 @@ impl Entities {
     }
 
     fn parse(text: &str) -> Result<Self, String> {
-        let file: Value = serde_json::from_str(text.trim_start_matches('\u{feff}'))
-            .map_err(|it| it.to_string())?;
+        // The emulator's own file has comments.
+        let text = text.trim_start_matches('\u{feff}');
+        let file: Value =
+            parse_to_serde_value(text, &ParseOptions::default()).map_err(|it| it.to_string())?;
         let Some([namespace]) = file["UserConfig"]["Namespaces"].as_array().map(Vec::as_slice)
         else {
             return Err("UserConfig.Namespaces must have one namespace".to_owned());
