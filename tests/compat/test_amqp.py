@@ -504,7 +504,7 @@ def test_unsupported_and_invalid_requests_close_only_their_channel(cluster, send
     sender.queue_declare(name, durable=True)
     for code, text, call in [
         (540, "x-other", lambda it: it.queue_declare("", arguments={"x-other": 5})),
-        (540, "stream", lambda it: it.queue_declare("", arguments={"x-queue-type": "stream"})),
+        (406, "a stream is durable", lambda it: it.queue_declare("", arguments={"x-queue-type": "stream"})),
         (540, "x-random", lambda it: it.exchange_declare(name, "x-random")),
         (540, "prefetch_size", lambda it: it.basic_qos(prefetch_size=1)),
         (406, "inequivalent arg 'durable'", lambda it: it.queue_declare(name)),

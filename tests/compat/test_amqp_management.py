@@ -62,8 +62,8 @@ def test_imported_definitions_route_and_are_exported_again(cluster, api):
 
 def test_import_names_what_it_refuses_and_changes_nothing(api):
     for more, text in [
-        ({"policies": [{"name": "retry", "definition": {"dead-letter-exchange": "x"}}]}, "'retry' sets dead-letter-exchange"),
-        ({"queues": [{"name": "log", "arguments": {"x-queue-type": "stream"}}]}, "queue 'log'"),
+        ({"policies": [{"name": "far", "pattern": "", "definition": {"federation-upstream": "x"}}]}, "'far': Duramen does not support the key"),
+        ({"queues": [{"name": "log", "arguments": {"x-queue-type": "stream", "x-expires": 1}}]}, "queue 'log'"),
     ]:
         assert text in call(api, "POST", "definitions", definitions("refused") | more)["reason"]
     assert call(api, "GET", "vhosts/refused") == 404
@@ -118,7 +118,7 @@ def test_objects_are_created_and_deleted(api):
     assert "in use" in call(api, "DELETE", "exchanges/%2F/made?if-unused=true")["reason"]
     paths = [f"{bindings}/k", "queues/%2F/made/contents", "queues/%2F/made", "exchanges/%2F/made"]
     assert [call(api, "DELETE", it) for it in paths * 2] == [204] * 4 + [404] * 4
-    assert call(api, "GET", "overview")["rabbitmq_version"] == "3.13.0"
+    assert call(api, "GET", "overview")["rabbitmq_version"] == "4.2.0"
     assert {"name": "stream_queue", "state": "enabled"} in call(api, "GET", "feature-flags")
 
 

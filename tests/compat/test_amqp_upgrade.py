@@ -67,6 +67,18 @@ def test_new_features_need_the_level(nodes, name):
             call(fresh(sender))
 
 
+def test_streams_and_hashes_need_the_level_and_no_queue_gets_a_delivery_limit(nodes, name):
+    sender, _ = channels(nodes)
+    for call in [
+        lambda it: it.queue_declare(name, durable=True, arguments={"x-queue-type": "stream"}),
+        lambda it: it.exchange_declare(name, "x-consistent-hash"),
+    ]:
+        with refused(540, "level 14"):
+            call(fresh(sender))
+    sender.queue_declare(name, durable=True, arguments={"x-queue-type": "quorum"})
+    assert "limit" not in str([it["name"] for it in nodes.json(f"queue describe {name}")["settings"]])
+
+
 def test_later_settings_are_neither_shown_nor_reset(nodes, name):
     channels(nodes)[0].queue_declare(name, auto_delete=True, arguments={"x-expires": 3_600_000})
     shown = {it["name"] for it in nodes.json(f"queue describe {name}")["settings"]}

@@ -3,16 +3,21 @@
 //! As in RabbitMQ, a name without `x-` belongs to the application and is ignored. Any other name
 //! that this module does not know is rejected, because it could change the delivery.
 
+pub(crate) mod stream;
+
 use std::time::Duration;
 
 use amq_protocol::protocol::exchange;
 use amq_protocol::types::{AMQPValue, FieldTable};
 use duramen_broker::labels::amqp::{DELIVERY_LIMIT_END, MILLIS_END, REJECT_TO_EXCHANGE};
+use duramen_broker::labels::policy::HAS_DEFAULT_LIMIT;
 use duramen_metadata::Settings;
+use duramen_topology::hashing::Hashed;
 use duramen_topology::{Declaration, ExchangeType, names};
 
 use crate::error::{Code, Failure};
 use crate::format::{as_integer, as_text, exact_short};
+use crate::hashing;
 use crate::labels::{
     ARGUMENTS, CONSUMER_TIMEOUT, DEAD_EXCHANGE, DEAD_ROUTING_KEY, DELIVERY_LIMIT, EXPIRES,
     MAX_LENGTH, MAX_LENGTH_BYTES, MAX_PRIORITY, MESSAGE_TTL, OVERFLOW, PREFIX, QUEUE_TYPE,
@@ -20,7 +25,7 @@ use crate::labels::{
 };
 
 /// Arguments that only tell RabbitMQ how to store a queue.
-pub(crate) const STORAGE_HINTS: [&str; 14] = [
+const STORAGE_HINTS: [&str; 14] = [
     "x-queue-mode",
     "x-queue-version",
     "x-queue-master-locator",
@@ -42,7 +47,15 @@ pub(crate) const DELAYING: &str = "x-delayed-message";
 
 /// Returns the labels for the arguments of a queue.
 pub(crate) fn of_queue(arguments: &FieldTable) -> Result<Settings, Failure> {
+    let find = |wanted: &str| given(arguments).find(|(name, _)| *name == wanted);
+    let kind = find("x-queue-type").and_then(|(_, value)| as_text(value));
+    if kind == Some("stream") {
+        return stream::labels(arguments);
+    }
     let mut labels = Settings::new();
+    if kind == Some("quorum") && find("x-delivery-limit").is_none() {
+        labels.insert(HAS_DEFAULT_LIMIT.to_owned(), true.to_string());
+    }
     for (name, value) in given(arguments) {
         let number = |first: i64, last| number(name, value, first, last).map(|it| it.to_string());
         let (key, value) = match (name, as_text(value)) {
@@ -62,7 +75,8 @@ pub(crate) fn of_queue(arguments: &FieldTable) -> Result<Settings, Failure> {
             ("x-queue-type", Some(kind)) => {
                 return Err(Failure::unsupported(format!("{kind} queues")));
             }
-            ("x-queue-type", None) => return Err(invalid(name, "classic or quorum")),
+            ("x-queue-type", None) => return Err(invalid(name, "classic, quorum or stream")),
+            ("x-max-age", _) => return Err(invalid(name, "x-queue-type stream")),
             ("x-max-length", _) => (MAX_LENGTH, number(0, i64::MAX)?),
             ("x-max-length-bytes", _) => (MAX_LENGTH_BYTES, number(0, i64::MAX)?),
             ("x-overflow", Some(kind @ ("drop-head" | "reject-publish" | REJECT_TO_EXCHANGE))) => {
@@ -81,10 +95,6 @@ pub(crate) fn of_queue(arguments: &FieldTable) -> Result<Settings, Failure> {
             _ => return Err(Failure::unsupported(format!("the queue argument '{name}'"))),
         };
         labels.insert(key.to_owned(), value);
-    }
-    // Without a limit of the length, nothing overflows.
-    if !labels.contains_key(MAX_LENGTH) && !labels.contains_key(MAX_LENGTH_BYTES) {
-        labels.remove(OVERFLOW);
     }
     if labels.contains_key(DEAD_ROUTING_KEY) && !labels.contains_key(DEAD_EXCHANGE) {
         return Err(invalid("x-dead-letter-routing-key", "x-dead-letter-exchange, too"));
@@ -110,6 +120,16 @@ pub(crate) fn of_exchange(host: &str, declare: &exchange::Declare) -> Result<Dec
             _ => {}
         }
     }
+    let hashing = ExchangeType::Hash(Hashed::Key).name();
+    let known = if kind == hashing {
+        let text = |wanted: &str| {
+            let found = given(&declare.arguments).find(|(name, _)| *name == wanted);
+            found.map(|(name, value)| short_text(name, value)).transpose()
+        };
+        Some(ExchangeType::Hash(hashing::parse(text(hashing::HEADER)?, text(hashing::PROPERTY)?)?))
+    } else {
+        ExchangeType::parse(kind)
+    };
     let unknown = || match is_delaying {
         true => invalid("x-delayed-type", "direct, fanout, topic or headers"),
         false => Failure::unsupported(format!("exchanges of the type '{kind}'")),
@@ -117,7 +137,7 @@ pub(crate) fn of_exchange(host: &str, declare: &exchange::Declare) -> Result<Dec
     Ok(Declaration {
         name: names::full(host, declare.exchange.as_str()).into_owned(),
         id: 0,
-        kind: ExchangeType::parse(kind).ok_or_else(unknown)?,
+        kind: known.ok_or_else(unknown)?,
         is_durable: declare.durable,
         is_auto_delete: declare.auto_delete,
         is_internal: declare.internal,

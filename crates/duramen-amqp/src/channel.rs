@@ -6,6 +6,7 @@ mod consumer;
 mod feed;
 mod get;
 mod publish;
+mod stream;
 mod transaction;
 
 use std::collections::BTreeMap;

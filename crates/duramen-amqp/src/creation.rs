@@ -1,13 +1,14 @@
 //! Creates the Duramen queue for a declaration, and translates its arguments into settings.
 
 use duramen_broker::labels::amqp::settings_of_arguments;
+use duramen_broker::labels::policy::{self, Definition, HAS_DEFAULT_LIMIT};
 use duramen_broker::{BrokerError, Operation, OwnedQueue, QueueEdit, Resource, Session};
 use duramen_metadata::{Refusal, Settings};
 use duramen_queue::keys::{self, Bury, DeadLetters, Span};
 
 use crate::labels::{
-    self, AUTO_DELETE, BURIES, DEAD_EXCHANGE, EXPIRES, Holder, ID, MAX_PRIORITY, OWNER, USED_AT,
-    topic_name,
+    self, AUTO_DELETE, BURIES, DEAD_EXCHANGE, EXPIRES, Holder, ID, MAX_LENGTH, MAX_LENGTH_BYTES,
+    MAX_PRIORITY, OVERFLOW, OWNER, USED_AT, topic_name,
 };
 use crate::limits;
 use crate::node::Node;
@@ -22,7 +23,7 @@ impl Node {
         holder: Option<Holder>,
     ) -> Result<bool, BrokerError> {
         let has_level_nine = self.has_level_nine();
-        let mut set = settings(labels, has_level_nine);
+        let mut set = settings(&self.stored_labels(labels), has_level_nine);
         set.insert(ID.to_owned(), format!("{:08x}", self.random_id()));
         if labels.contains_key(EXPIRES) {
             set.insert(USED_AT.to_owned(), self.env.clock.now().as_millis().to_string());
@@ -46,9 +47,27 @@ impl Node {
         queue.topics = topics.zip(limits::PRIORITY_WEIGHTS).collect();
         queue.is_temporary =
             Some([OWNER, AUTO_DELETE, EXPIRES].iter().any(|it| queue.settings.contains_key(*it)));
-        let largest = self.body_bytes_max() + limits::HEADERS_BYTES;
-        queue.topic_settings.insert("max.message.bytes".to_owned(), largest.to_string());
+        queue.topic_settings.extend(self.topic_settings());
         self.broker.queues().create_owned_queue(session, queue).await
+    }
+
+    pub(crate) fn topic_settings(&self) -> Settings {
+        let largest = self.body_bytes_max() + limits::HEADERS_BYTES;
+        [("max.message.bytes".to_owned(), largest.to_string())].into()
+    }
+
+    /// Adds the default delivery limit. Below feature level 14, no policy could lift that, or give a length.
+    fn stored_labels(&self, declared: &Settings) -> Settings {
+        let mut labels = declared.clone();
+        if self.has_level_fourteen() {
+            labels.extend(policy::change_for(declared, &Definition::new()).set);
+            return labels;
+        }
+        labels.remove(HAS_DEFAULT_LIMIT);
+        if !labels.contains_key(MAX_LENGTH) && !labels.contains_key(MAX_LENGTH_BYTES) {
+            labels.remove(OVERFLOW);
+        }
+        labels
     }
 
     async fn create_in_memory(

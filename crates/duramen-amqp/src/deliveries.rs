@@ -72,6 +72,8 @@ pub(crate) struct Unacknowledged {
     unanswered: BTreeMap<u64, (Lease, Option<ConsumerId>)>,
     /// The messages whose answer is being recorded.
     answered: BTreeMap<u64, (Lease, Option<ConsumerId>)>,
+    /// The unanswered messages from streams, which have no lease.
+    read: BTreeMap<u64, ConsumerId>,
     /// The messages and the reserved credit of each consumer, unless it is zero.
     used: BTreeMap<ConsumerId, usize>,
     /// The sum of `used`.
@@ -86,6 +88,10 @@ impl Unacknowledged {
     /// Returns how many more messages the channel may hold.
     pub(crate) const fn room(&self) -> usize {
         limits::UNACKNOWLEDGED_MAX.saturating_sub(self.used_by_all + self.fetched)
+    }
+
+    pub(crate) const fn has_prefetch(&self) -> bool {
+        self.consumer_prefetch > 0 || self.channel_prefetch > 0
     }
 
     fn credit(&self, consumer: ConsumerId) -> usize {
@@ -118,12 +124,14 @@ impl Unacknowledged {
     ) -> Result<Vec<(u64, Lease)>, Failure> {
         let tags = match (tag, multiple) {
             (0, true) => 0..=u64::MAX,
-            _ if !self.unanswered.contains_key(&tag) => {
+            _ if !self.unanswered.contains_key(&tag) && !self.read.contains_key(&tag) => {
                 return Err(Code::PreconditionFailed.because(format!("unknown delivery tag {tag}")));
             }
             (_, true) => 0..=tag,
             (_, false) => tag..=tag,
         };
+        let read: Vec<_> = self.read.extract_if(tags.clone(), |_, _| true).collect();
+        read.into_iter().for_each(|(_, consumer)| self.uncount(Some(consumer), 1));
         let found: Vec<_> =
             self.unanswered.range(tags).map(|(tag, it)| (*tag, it.0.clone())).collect();
         self.answered.extend(found.iter().filter_map(|(tag, _)| self.unanswered.remove_entry(tag)));
@@ -183,16 +191,40 @@ impl Deliveries {
 
     /// Waits until a consumer has credit, and reserves it.
     pub(crate) async fn reserve(&self, consumer: ConsumerId) -> Credit<'_> {
-        let mut messages = 0;
-        while messages == 0 {
+        loop {
             self.credit(consumer).await;
-            self.state.send_if_modified(|state| {
-                messages = state.credit(consumer).min(limits::BATCH_MESSAGES);
-                (messages > 0).then(|| state.count(Some(consumer), messages));
-                false
-            });
+            let credit = self.try_reserve(consumer);
+            if credit.messages > 0 {
+                return credit;
+            }
         }
+    }
+
+    /// Reserves the credit that a consumer has now, which may be none.
+    pub(crate) fn try_reserve(&self, consumer: ConsumerId) -> Credit<'_> {
+        let mut messages = 0;
+        self.state.send_if_modified(|state| {
+            messages = state.credit(consumer).min(limits::BATCH_MESSAGES);
+            (messages > 0).then(|| state.count(Some(consumer), messages));
+            false
+        });
         Credit { deliveries: self, consumer, messages }
+    }
+
+    /// Sends a message of a stream with the next tag.
+    pub(crate) fn send_read(
+        &self,
+        consumer: ConsumerId,
+        method: impl FnOnce(u64) -> Basic,
+        content: Content<'_>,
+    ) {
+        self.state.send_if_modified(|state| {
+            state.last_tag += 1;
+            state.count(Some(consumer), 1);
+            state.read.insert(state.last_tag, consumer);
+            self.client.outbox.send_message(self.channel, method(state.last_tag), content);
+            false
+        });
     }
 
     /// Sends a message with the next tag. Without a lease, the client does not acknowledge it.

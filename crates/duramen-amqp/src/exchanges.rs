@@ -7,10 +7,11 @@ use amq_protocol::types::{FieldTable, ShortString};
 use duramen_broker::Operation;
 use duramen_env::planted::{Planted, is_planted};
 use duramen_topology::names::{self, exchange_queue};
-use duramen_topology::{Binding, Change, Declaration, Destination, Exchange};
+use duramen_topology::{Binding, Change, Declaration, Destination, Exchange, ExchangeType};
 
 use crate::arguments::{self, DELAYING};
 use crate::error::{Code, Failure, ignore_missing};
+use crate::hashing;
 use crate::headers::encode_arguments;
 use crate::node::client::Client;
 use crate::node::{Node, with_retries};
@@ -139,11 +140,20 @@ pub(crate) const fn type_name(it: &Declaration) -> &'static str {
     if it.is_delaying { DELAYING } else { it.kind.name() }
 }
 
+/// Returns the argument that says what a consistent-hash exchange hashes.
+pub(crate) fn hash_argument(it: &Declaration) -> Option<(&'static str, &str)> {
+    match &it.kind {
+        ExchangeType::Hash(hashed) => hashing::argument(hashed),
+        _ => None,
+    }
+}
+
 fn check_equivalent(found: &Declaration, wanted: &Declaration) -> Result<(), Failure> {
     let fields = |it: &Declaration| {
         [
             ("type", Some(type_name(it).to_owned())),
             ("x-delayed-type", Some(it.kind.name().to_owned())),
+            ("hash", hash_argument(it).map(|(key, name)| format!("{key} {name}"))),
             ("durable", Some(it.is_durable.to_string())),
             ("auto_delete", Some(it.is_auto_delete.to_string())),
             ("internal", Some(it.is_internal.to_string())),

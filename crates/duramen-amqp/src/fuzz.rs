@@ -1,16 +1,17 @@
 //! The decoders of this crate, for the fuzzer.
 
-use amq_protocol::protocol::{AMQPClass, BasicProperties, queue};
+use amq_protocol::protocol::{AMQPClass, BasicProperties, basic, queue};
 use amq_protocol::types::{AMQPValue, FieldTable};
 use bytes::Bytes;
 use duramen_env::fuzz::{Decoder, MemoryLimit, Verdict};
-use duramen_topology::{Binding, Change, Destination, Topology};
+use duramen_topology::{Binding, Change, Destination, PolicyId, PolicyRole, Topology};
 
-use crate::arguments;
+use crate::arguments::{self, stream::Reading};
 use crate::format::{
     Head, decode_method, decode_properties, encode_properties, put_method, table, text_value,
 };
 use crate::headers;
+use crate::management::policies::Body as PolicyBody;
 use crate::message::Message;
 
 /// The decoders.
@@ -19,7 +20,12 @@ pub const DECODERS: &[Decoder] = &[
         let declare = queue::Declare { arguments: sample(), ..Default::default() };
         let mut frame = Vec::new();
         put_method(&mut frame, 1, &AMQPClass::Queue(queue::AMQPMethod::Declare(declare)));
-        vec![frame]
+        let arguments =
+            table([("x-stream-offset", text_value("1h")), ("x-stream-filter", text_value("a"))]);
+        let consume = basic::Consume { arguments, ..Default::default() };
+        let mut second = Vec::new();
+        put_method(&mut second, 1, &AMQPClass::Basic(basic::AMQPMethod::Consume(consume)));
+        vec![frame, second]
     }),
     decoder("amqp-properties", properties, || {
         let all = BasicProperties::default().with_headers(sample()).with_message_id("m".into());
@@ -36,6 +42,10 @@ pub const DECODERS: &[Decoder] = &[
             .into_iter()
             .map(|it| Change::Bind(binding(it)).encode())
             .collect()
+    }),
+    decoder("amqp-policy", policy, || {
+        let json = r#"{"pattern":"^(?!amq\.).*","definition":{"max-length":5,"max-age":"1D"}}"#;
+        vec![json.into()]
     }),
 ];
 
@@ -63,6 +73,9 @@ fn method(frame: &[u8]) -> Verdict {
         Some(Ok(AMQPClass::Queue(queue::AMQPMethod::Declare(declare)))) => {
             arguments::of_queue(&declare.arguments).map_or(Verdict::Refused, |_| Verdict::Accepted)
         }
+        Some(Ok(AMQPClass::Basic(basic::AMQPMethod::Consume(consume)))) => {
+            Reading::parse(&consume.arguments).map_or(Verdict::Refused, |_| Verdict::Accepted)
+        }
         Some(Ok(_)) => Verdict::Accepted,
         Some(Err(_)) | None => Verdict::Refused,
     }
@@ -79,6 +92,12 @@ fn properties(bytes: &[u8]) -> Verdict {
     } else {
         Verdict::Broken("the properties change when they are stored")
     }
+}
+
+fn policy(json: &[u8]) -> Verdict {
+    let Ok(body) = serde_json::from_slice::<PolicyBody>(json) else { return Verdict::Refused };
+    let id = PolicyId { host: "/".into(), role: PolicyRole::User, name: "p".into() };
+    body.to_policy(id).map_or(Verdict::Refused, |_| Verdict::Accepted)
 }
 
 fn binding(bytes: &[u8]) -> Verdict {

@@ -8,7 +8,7 @@ use std::ops::Bound;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use duramen_broker::labels::amqp;
+use duramen_broker::labels::{amqp, policy};
 use duramen_metadata::aliases::amqp::USUAL_DELIVERIES;
 use duramen_metadata::{Queue, Settings};
 use duramen_queue::Delivery;
@@ -18,22 +18,19 @@ use duramen_types::{QueueId, label};
 
 use crate::limits;
 
-pub(crate) const QUEUE_TYPE: &str = "label.amqp.x-queue-type";
-
-/// The start of these labels. That of an argument continues with its name.
-pub(crate) const PREFIX: &str = "label.amqp.";
-
 pub(crate) use duramen_broker::EXCHANGE_PREFIX;
 pub(crate) use duramen_broker::labels::amqp::{
-    BURIES, CONSUMER_TIMEOUT, DEAD_EXCHANGE, DEAD_ROUTING_KEY, DELIVERY_LIMIT, EXPIRES, MAX_LENGTH,
-    MAX_LENGTH_BYTES, MESSAGE_TTL, OVERFLOW, OWNER, SINGLE_CONSUMER, USED_AT,
+    BURIES, CONSUMER_TIMEOUT, DEAD_EXCHANGE, DEAD_ROUTING_KEY, DELIVERY_LIMIT, EXPIRES, MAX_AGE,
+    MAX_LENGTH, MAX_LENGTH_BYTES, MESSAGE_TTL, OVERFLOW, OWNER, PREFIX, QUEUE_TYPE, QueueType,
+    SINGLE_CONSUMER, USED_AT,
 };
 pub(crate) use duramen_broker::labels::topic_name;
 pub(crate) use duramen_metadata::Holder;
 pub(crate) use duramen_topology::labels::{AUTO_DELETE, DURABLE, ID, MAX_PRIORITY};
 
 /// The labels of the arguments that a repeated declaration must not change.
-pub(crate) const ARGUMENTS: [&str; 11] = [
+pub(crate) const ARGUMENTS: [&str; 12] = [
+    MAX_AGE,
     MESSAGE_TTL,
     EXPIRES,
     MAX_PRIORITY,
@@ -60,7 +57,7 @@ pub(crate) fn flags<const N: usize>(all: [(&str, bool); N]) -> Settings {
         .collect()
 }
 
-/// A Duramen queue as AMQP sees it.
+/// A Duramen queue or a stream as AMQP sees it.
 #[derive(Clone, Debug)]
 pub(crate) struct Declared(pub(crate) Arc<Queue>);
 
@@ -80,6 +77,35 @@ impl Declared {
 
     pub(crate) fn label(&self, key: &str) -> Option<&str> {
         self.0.settings.get(key).map(String::as_str)
+    }
+
+    /// Returns the value of a label without the effect of a policy.
+    pub(crate) fn declared(&self, key: &str) -> Option<&str> {
+        policy::declared(&self.0.settings, key)
+    }
+
+    pub(crate) fn kind(&self) -> QueueType {
+        QueueType::of(&self.0.settings)
+    }
+
+    pub(crate) fn is_stream(&self) -> bool {
+        self.kind() == QueueType::Stream
+    }
+
+    /// Whether the queue tells only urgent messages from normal ones.
+    fn has_two_priorities(&self) -> bool {
+        self.kind() == QueueType::Quorum && !self.has(MAX_PRIORITY)
+    }
+
+    /// Returns the priority with which the queue delivers a message.
+    pub(crate) fn priority(&self, published: u8) -> u8 {
+        let is_normal = self.has_two_priorities() && published <= limits::NORMAL_PRIORITY_MAX;
+        if is_normal { 0 } else { published }
+    }
+
+    /// Whether an urgent message would not pass the others yet.
+    pub(crate) fn lacks_priorities(&self) -> bool {
+        self.has_two_priorities() && !self.has(keys::MAX_PRIORITY.name())
     }
 
     pub(crate) fn has(&self, key: &str) -> bool {
@@ -120,7 +146,7 @@ impl Declared {
     pub(crate) fn delivery_count(&self, delivery: &Delivery) -> Option<i64> {
         let count = if self.has(DELIVERY_LIMIT) {
             i64::from(delivery.attempt) - 1
-        } else if self.label(QUEUE_TYPE) == Some("quorum") {
+        } else if self.kind() == QueueType::Quorum {
             // Without a limit, a requeue is no failed attempt.
             i64::from(delivery.id.number) - 1
         } else {

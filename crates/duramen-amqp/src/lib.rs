@@ -8,7 +8,7 @@
 //!   `labels` define what is stored with a queue. `readable` shows stored properties as JSON.
 //! - `serve` accepts connections. `handshake` opens one, `connection` runs it, `reader` passes its
 //!   commands to a task for each `channel`, and `outbox` collects its output.
-//! - `channel` publishes, consumes and runs transactions. `queues`, `exchanges` and `settle` execute
+//! - `channel` publishes, consumes and runs transactions. `queues`, `streams`, `exchanges` and `settle` execute
 //!   the other commands, and `management` the requests of the HTTP API.
 //! - `routing` passes messages to the exchanges of the broker, and gives it their [`Format`].
 //! - `before_finalize` makes the dead letters that queues do not make below feature level 14.
@@ -26,6 +26,7 @@ mod format;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
 mod handshake;
+mod hashing;
 mod headers;
 mod intake;
 mod labels;
@@ -40,6 +41,7 @@ mod reader;
 mod routing;
 mod serve;
 mod settle;
+mod streams;
 
 pub use node::AmqpOptions;
 pub use routing::letters::Format;

@@ -114,6 +114,18 @@ pub(crate) const CLOSE_WAIT: Duration = Duration::from_secs(120);
 /// How long a client may go on sending after its own close. amqplib sends what it has buffered.
 pub(crate) const LATE_FRAMES_WAIT: Duration = Duration::from_secs(10);
 
+/// What a consumer of a stream reads at a time.
+pub(crate) const STREAM_READ_BYTES: u64 = 256 << 10;
+
+/// How long it keeps these records while its client takes none, and how long one read waits.
+pub(crate) const STREAM_PATIENCE: Duration = Duration::from_secs(1);
+
+/// Memory of the values in its filter. Nothing else counts it.
+pub(crate) const STREAM_FILTER_BYTES: usize = 4 << 10;
+
+/// The highest priority that a quorum queue treats as normal.
+pub(crate) const NORMAL_PRIORITY_MAX: u8 = 4;
+
 /// Size of the pattern that filters a list of the management API.
 pub(crate) const NAME_PATTERN_BYTES: usize = 1 << 10;
 

@@ -8,12 +8,14 @@ mod format;
 mod health;
 mod lists;
 mod objects;
+pub(crate) mod policies;
 
 use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use duramen_broker::ManagementRequest;
+use duramen_topology::PolicyRole;
 use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -79,6 +81,12 @@ impl Call {
             ["exchanges", ref rest @ ..] => Box::pin(self.exchanges(method, rest)).await,
             ["bindings", ref rest @ ..] => Box::pin(self.bindings(method, rest)).await,
             ["definitions", ref rest @ ..] => Box::pin(self.definitions(method, rest)).await,
+            ["policies", ref rest @ ..] => {
+                Box::pin(self.policies(method, PolicyRole::User, rest)).await
+            }
+            ["operator-policies", ref rest @ ..] => {
+                Box::pin(self.policies(method, PolicyRole::Operator, rest)).await
+            }
             _ => Box::pin(self.cluster(method, &parts)).await,
         }
     }

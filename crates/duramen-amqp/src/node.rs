@@ -3,6 +3,7 @@
 pub(crate) mod client;
 mod running;
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use duramen_broker::{Broker, Session};
@@ -88,13 +89,26 @@ impl Node {
         Ok(self.find(look).await?.is_some())
     }
 
-    /// Looks for a Duramen queue in this node's copy of the metadata.
+    /// Looks for a Duramen queue or a stream in this node's copy of the metadata. A stream hides the
+    /// queue that another protocol has created on its topic.
     pub(crate) fn known(&self, name: &str) -> Result<Option<Declared>, Failure> {
-        Ok(self.broker.queues().known_queue(&self.own, name)?.map(Declared))
+        let queue = self.broker.queues().known_queue(&self.own, name)?.map(Declared);
+        if queue.as_ref().is_some_and(Declared::is_from_amqp) {
+            return Ok(queue);
+        }
+        let stream = self.broker.queues().known_stream(name)?.map(Declared);
+        Ok(stream.filter(Declared::is_stream).or(queue))
     }
 
+    /// Like [`Self::known`], for all. They are ordered by name.
     pub(crate) fn all_known(&self) -> Result<impl Iterator<Item = Declared> + use<>, Failure> {
-        Ok(self.broker.queues().known_queues(&self.own)?.into_iter().map(Declared))
+        let queues = self.broker.queues().known_queues(&self.own)?;
+        let mut all: BTreeMap<String, Declared> =
+            queues.into_iter().map(|it| (it.name.clone(), Declared(it))).collect();
+        for stream in self.broker.queues().known_streams()? {
+            all.extend(self.known(&stream.name)?.map(|it| (stream.name.clone(), it)));
+        }
+        Ok(all.into_values())
     }
 
     /// Looks for an AMQP queue.

@@ -15,7 +15,8 @@ use crate::deliveries::ready_messages;
 use crate::error::{Code, Failure, ignore_missing};
 use crate::format::short;
 use crate::labels::{
-    self, ARGUMENTS, AUTO_DELETE, DURABLE, Declared, EXCHANGE_PREFIX, SINGLE_CONSUMER,
+    self, ARGUMENTS, AUTO_DELETE, DURABLE, Declared, EXCHANGE_PREFIX, MAX_LENGTH, MAX_LENGTH_BYTES,
+    OVERFLOW, QUEUE_TYPE, QueueType, SINGLE_CONSUMER,
 };
 use crate::node::client::Client;
 use crate::node::{Node, with_retries};
@@ -55,7 +56,12 @@ impl Client {
         queue.ok_or_else(|| Failure::no_queue(name))
     }
 
-    fn check_owner(&self, queue: &Declared) -> Result<(), Failure> {
+    /// Whether the name that a consumer has given is that of a stream.
+    pub(crate) async fn names_stream(&self, name: &str) -> Result<bool, Failure> {
+        Ok(name != DIRECT_REPLY_TO && self.find_queue(Operation::Read, name).await?.is_stream())
+    }
+
+    pub(crate) fn check_owner(&self, queue: &Declared) -> Result<(), Failure> {
         if queue.owner().is_none_or(|owner| owner == self.owner) {
             return Ok(());
         }
@@ -82,7 +88,9 @@ impl Client {
         let session = self.session();
         node.expire_messages(&session, &queue);
         let mut declared = DeclareOk { queue: short(queue.local_name()), ..DeclareOk::default() };
-        if !is_new {
+        if queue.is_stream() {
+            declared.message_count = with_retries(|| node.count_stream(&queue)).await?.ready;
+        } else if !is_new {
             let queues = node.broker.queues();
             with_retries(|| queues.note_use(&queue.0)).await?;
             // This also waits until the queue has begun, so that it misses no later message.
@@ -112,6 +120,10 @@ impl Client {
         // An exclusive queue is never durable.
         let is_durable = declare.durable && !declare.exclusive;
         wanted.extend(labels::flags([(DURABLE, is_durable), (AUTO_DELETE, declare.auto_delete)]));
+        if QueueType::of(&wanted) == QueueType::Stream && (!is_durable || declare.auto_delete) {
+            let reason = "a stream is durable, and neither exclusive nor auto-delete";
+            return Err(Code::PreconditionFailed.because(reason));
+        }
         if declare.exclusive {
             self.may_own_queues.store(true, Ordering::Relaxed);
         }
@@ -129,6 +141,11 @@ impl Client {
         if declare.exclusive {
             self.node.broker.queues().hold(&queue.0);
         }
+        match with_retries(|| self.node.broker.queues().apply_policies(&queue.0)).await {
+            // A policy that does not fit an operator's settings must not stop the application.
+            Err(failure) if failure.code == Code::PreconditionFailed => {}
+            applied => applied?,
+        }
         Ok((queue, is_new))
     }
 
@@ -140,7 +157,10 @@ impl Client {
     ) -> Result<(Declared, bool), Failure> {
         let node = &self.node;
         let queues = node.broker.queues();
-        let found = node.known(name)?;
+        let is_stream = QueueType::of(wanted) == QueueType::Stream;
+        // The topic of another protocol's queue can become a stream.
+        let found =
+            node.known(name)?.filter(|it| !is_stream || it.is_stream() || it.is_from_amqp());
         if let Some(queue) = found.as_ref().filter(|it| !queues.is_abandoned(&it.0)) {
             return Ok((queue.clone(), false));
         }
@@ -164,9 +184,12 @@ impl Client {
         if !node.has_host(&self.host).await? {
             return Err(Code::NotAllowed.because("the virtual host was deleted"));
         }
-        let created = node
-            .create_queue(&self.session(), name, wanted, is_exclusive.then_some(self.owner))
-            .await;
+        let created = if is_stream {
+            node.create_stream(&self.session(), name, wanted).await.map(|()| true)
+        } else {
+            node.create_queue(&self.session(), name, wanted, is_exclusive.then_some(self.owner))
+                .await
+        };
         let is_new = matches!(created, Ok(true));
         ignore_missing(created)?;
         node.broker.metadata().spread().await;
@@ -178,6 +201,9 @@ impl Client {
     pub(crate) async fn purge_queue(&self, name: &str) -> Result<u32, Failure> {
         let (node, session) = (&self.node, &self.session());
         let queue = self.open_queue(Operation::Alter, name).await?;
+        if queue.is_stream() {
+            return Err(Failure::unsupported("purging a stream"));
+        }
         let name = queue.name();
         if node.has_level_nine() {
             let removed = with_retries(|| node.broker.queues().purge_ready(session, name)).await?;
@@ -222,6 +248,13 @@ impl Client {
                 return with_retries(|| self.delete_lingering(name)).await.map(|()| 0);
             }
         };
+        if queue.is_stream() {
+            if delete.if_unused || delete.if_empty {
+                return Err(Failure::unsupported("if-unused and if-empty for a stream"));
+            }
+            let delete = || node.broker.queues().delete_stream(&session, &queue.0);
+            return with_retries(delete).await.map(|()| 0);
+        }
         node.broker.queues().await_dead_letters(&queue.0).await;
         let counts = match with_retries(|| node.count_messages(&session, &queue)).await {
             Ok(counts) => counts,
@@ -270,6 +303,9 @@ impl Node {
         session: &Session,
         queue: &Declared,
     ) -> Result<Counts, Failure> {
+        if queue.is_stream() {
+            return self.count_stream(queue).await;
+        }
         let mut counts = Counts::default();
         for (_, summary) in self.broker.queues().describe_queue(session, queue.name()).await? {
             let summary = summary?;
@@ -289,15 +325,19 @@ fn check_equivalent(found: &Declared, wanted: &Settings) -> Result<(), Failure> 
         // Every queue from another protocol is durable, and accepts a plain declaration.
         DURABLE if !found.is_from_amqp() => false,
         DURABLE | AUTO_DELETE | SINGLE_CONSUMER => found.is_set(key) != wanted(key).is_some(),
-        _ => found.label(key) != wanted(key),
+        // Classic and quorum queues are stored in the same way.
+        QUEUE_TYPE => found.is_stream() != (wanted(key) == Some("stream")),
+        // Earlier versions have not stored it without a length.
+        OVERFLOW if wanted(MAX_LENGTH).or(wanted(MAX_LENGTH_BYTES)).is_none() => false,
+        _ => found.declared(key) != wanted(key),
     };
-    let mut keys = [DURABLE, AUTO_DELETE].into_iter().chain(ARGUMENTS);
+    let mut keys = [QUEUE_TYPE, DURABLE, AUTO_DELETE].into_iter().chain(ARGUMENTS);
     let Some(key) = keys.find(|key| differs(key)) else { return Ok(()) };
     Err(inequivalent(
         found.name(),
         key.trim_start_matches(labels::PREFIX),
         wanted(key),
-        found.label(key),
+        found.declared(key),
     ))
 }
 

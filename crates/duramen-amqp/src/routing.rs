@@ -3,14 +3,17 @@
 pub(crate) mod batch;
 pub(crate) mod letters;
 
-use duramen_broker::{BrokerError, DeadLetter, Routable, Route, Routed, Session, Work};
+use duramen_broker::{
+    BrokerError, DeadLetter, Operation, Resource, Routable, Route, Routed, Session, Work,
+};
+use duramen_topology::hashing::Hashed;
 use duramen_topology::names;
 
 use crate::error::{Code, Failure};
-use crate::headers;
-use crate::labels::Declared;
+use crate::labels::{Declared, topic_name};
 use crate::message::Message;
-use crate::node::Node;
+use crate::node::{Node, with_retries};
+use crate::{hashing, headers, limits};
 
 const NEEDED: &str =
     "the permissions of this client, and of the user who has set its dead-letter exchange";
@@ -22,6 +25,10 @@ impl Routable for Message {
 
     fn matches(&self, arguments: &[u8]) -> bool {
         headers::matches(arguments, self)
+    }
+
+    fn hashed(&self, part: &Hashed) -> Vec<u8> {
+        hashing::value(part, self)
     }
 }
 
@@ -48,6 +55,30 @@ impl Node {
             return Ok(self.broker.exchanges().route(host, first, message, work).await?);
         }
         Ok(found)
+    }
+
+    /// Gives priorities to the quorum queues that an urgent message is the first to reach.
+    pub(crate) async fn prepare_priorities(
+        &self,
+        session: &Session,
+        message: &Message,
+        routes: &mut [Route],
+    ) -> Result<(), Failure> {
+        let priority = message.properties.priority().unwrap_or(0);
+        if priority <= limits::NORMAL_PRIORITY_MAX || !self.has_level_fourteen() {
+            return Ok(());
+        }
+        for route in routes {
+            let queue = Declared(route.queue.clone());
+            if queue.lacks_priorities() {
+                session
+                    .authorize(Operation::Write, Resource::Topic(&topic_name(queue.name(), 0)))?;
+                // Without them, the message is still delivered.
+                drop(with_retries(|| self.broker.queues().enable_priorities(&queue.0)).await);
+                route.queue = self.current(&queue)?.unwrap_or(queue).0;
+            }
+        }
+        Ok(())
     }
 
     /// Returns the lingering queue that an unroutable message is addressed to, also if it was just revived.

@@ -1,7 +1,8 @@
-//! Authorizes and commits changes of the virtual hosts, exchanges and bindings of AMQP.
+//! Authorizes and commits changes of the virtual hosts, exchanges, bindings and policies of AMQP.
 
 mod backup;
 mod before_finalize;
+pub(crate) mod policies;
 pub(crate) mod routing;
 
 use std::collections::BTreeSet;
@@ -30,11 +31,12 @@ pub struct Exchanges {
     gate: Arc<Gate>,
     /// Below feature level 9: what the labels describe at an index.
     labelled: Mutex<(MetadataIndex, Topology)>,
+    matcher: Mutex<Arc<policies::Matcher>>,
 }
 
 impl Exchanges {
     pub(crate) fn new(gate: Arc<Gate>) -> Self {
-        Self { gate, labelled: Mutex::default() }
+        Self { gate, labelled: Mutex::default(), matcher: Mutex::default() }
     }
 
     /// Reads this node's copy of the topology under its lock. The caller authorizes what it shows.
@@ -101,6 +103,11 @@ impl Exchanges {
         match change {
             Change::CreateHost(host) => of_host("create", host).map(drop),
             Change::DeleteHost(host) => of_host("delete", host).map(drop),
+            Change::SetPolicy(new) => {
+                of_host("set a policy of", &new.id.host)?;
+                policies::check_policy(new)
+            }
+            Change::DeletePolicy(id) => of_host("delete a policy of", &id.host).map(drop),
             Change::Delete { name, .. } => admit(Operation::Delete, name).map(drop),
             Change::Declare(new) => {
                 let local = admit(Operation::Create, &new.name)?;

@@ -4,6 +4,7 @@
 //! therefore needs the same permission as the call that has this effect.
 
 pub mod amqp;
+pub mod policy;
 pub mod pubsub;
 pub mod servicebus;
 

@@ -69,6 +69,7 @@ pub use duramen_record::PlainRecord;
 pub use duramen_topology::names::EXCHANGE_PREFIX;
 pub use error::BrokerError;
 pub use exchanges::Exchanges;
+pub use exchanges::policies::{Applied, Matcher, check_policy};
 pub use exchanges::routing::{Routable, Route, Routed, is_routable};
 pub use faults::{Call, CallFaults, Cut, FetchFault, ProduceFault};
 pub use features::StartOptions;
@@ -95,6 +96,7 @@ pub use options::{GroupOptions, TierOptions};
 pub use peers::Peers;
 pub use peers::amqp::{AmqpListener, ManagementRequest};
 pub use peers::relay::Relay;
+pub use queues::follows_policies;
 pub use queues::own_topic::OwnedQueue;
 pub use queues::{
     Copies, Counted, DeadLetter, DeadLetterReport, Envelope, ExchangeFormat, Explained, Formats,

@@ -226,6 +226,18 @@ pub const QUOTA_DELAY_MAX: Duration = Duration::from_millis(500);
 /// A long wait is split into calls of this length, so that it notices new leaders and partitions.
 pub const WAIT_SLICE: Duration = Duration::from_secs(1);
 
+/// How often a node looks for queues that do not follow their policies, which is rare.
+pub const POLICIES_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Size of the name and of the pattern of a policy. Both can contain the name of a queue.
+pub const POLICY_TEXT_BYTES: usize = 1 << 10;
+
+/// Memory of a compiled part of such a pattern.
+pub const POLICY_AUTOMATON_BYTES: usize = 256 << 10;
+
+/// Steps back after which a pattern with a look-around does not match a name.
+pub const POLICY_BACKTRACKS: usize = 100_000;
+
 /// Calls that a partition's dispatcher holds. As many again may wait for their turn.
 pub const DISPATCHER_CALLS_MAX: usize = 16_384;
 

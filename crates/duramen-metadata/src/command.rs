@@ -129,6 +129,7 @@ impl Command {
     pub fn needs(&self) -> FeatureLevel {
         match self {
             Self::ChangeLifetime(_) => FeatureLevel::FOURTEEN,
+            Self::ChangeTopology(change) if change.needs_level_fourteen() => FeatureLevel::FOURTEEN,
             Self::SetLabel(..) => FeatureLevel::TEN,
             Self::ChangeTopology(_) | Self::CreateQueue(QueueChange { holder: Some(_), .. }) => {
                 FeatureLevel::NINE

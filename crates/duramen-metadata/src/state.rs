@@ -7,6 +7,7 @@ mod query;
 mod queues;
 mod recover;
 mod replace;
+mod streams;
 mod topology;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -239,9 +240,11 @@ impl State {
         }
         self.topic_label_bytes += label::bytes(&settings);
         self.topic_label_bytes -= label::bytes(&before);
+        let stream = self.stream_name(change.topic);
         let topic = self.named(&change.name, change.topic)?;
         topic.settings = settings;
         topic.replication_factor = change.replication_factor.unwrap_or(topic.replication_factor);
+        self.unbind_stream(stream);
         Ok(Outcome::TopicAltered { topic: change.topic })
     }
 
@@ -250,8 +253,10 @@ impl State {
             return Ok(Outcome::TopicDeleted { topic: id });
         }
         self.topic_label_bytes -= label::bytes(&self.named(name, id)?.settings);
+        let stream = self.stream_name(id);
         self.names.remove(name);
         self.topics.remove(&id);
+        self.unbind_stream(stream);
         Arc::make_mut(&mut self.queues).remove_topic(id);
         self.deleted.push(id, DELETED_TOPICS_MAX);
         Ok(Outcome::TopicDeleted { topic: id })

@@ -3,8 +3,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::{HOST_PREFIX_BYTES, ITEM_BYTES, TOPOLOGY_BYTES_MAX, TOPOLOGY_ITEM_BYTES_MAX};
+use crate::hashing::Hashed;
+use crate::limits::{
+    HOST_PREFIX_BYTES, ITEM_BYTES, POLICIES_MAX, TOPOLOGY_BYTES_MAX, TOPOLOGY_ITEM_BYTES_MAX,
+};
 use crate::names;
+use crate::policy::{Policy, PolicyId};
 
 /// A change of the topology. Repeating it is harmless.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -26,15 +30,35 @@ pub enum Change {
         /// Whether to refuse if it has bindings.
         if_unused: bool,
     },
-    /// Deletes a virtual host with its exchanges.
+    /// Deletes a virtual host with its exchanges and policies.
     DeleteHost(String),
+    /// Creates or replaces a policy.
+    SetPolicy(Policy),
+    /// Deletes a policy.
+    DeletePolicy(PolicyId),
 }
 
 impl Change {
     /// Whether the change only adds something.
     #[must_use]
     pub const fn is_addition(&self) -> bool {
-        matches!(self, Self::CreateHost(_) | Self::Declare(_) | Self::Bind(_))
+        matches!(self, Self::CreateHost(_) | Self::Declare(_) | Self::Bind(_) | Self::SetPolicy(_))
+    }
+
+    /// Returns the policy that the change sets or deletes.
+    #[must_use]
+    pub const fn policy(&self) -> Option<&PolicyId> {
+        match self {
+            Self::SetPolicy(Policy { id, .. }) | Self::DeletePolicy(id) => Some(id),
+            _ => None,
+        }
+    }
+
+    /// Whether nodes below feature level 14 cannot decode the change.
+    #[must_use]
+    pub const fn needs_level_fourteen(&self) -> bool {
+        self.policy().is_some()
+            || matches!(self, Self::Declare(Declaration { kind: ExchangeType::Hash(_), .. }))
     }
 }
 
@@ -82,7 +106,7 @@ impl Declaration {
 }
 
 /// Which bindings of an exchange match a message.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ExchangeType {
     /// Those with its routing key.
     #[default]
@@ -93,21 +117,24 @@ pub enum ExchangeType {
     Topic,
     /// Those whose arguments match its headers.
     Headers,
+    /// One, which a [hash](crate::hashing) selects. The key of a binding is its weight.
+    Hash(Hashed),
 }
 
 impl ExchangeType {
     /// The name in AMQP.
     #[must_use]
-    pub const fn name(self) -> &'static str {
+    pub const fn name(&self) -> &'static str {
         match self {
             Self::Direct => "direct",
             Self::Fanout => "fanout",
             Self::Topic => "topic",
             Self::Headers => "headers",
+            Self::Hash(_) => "x-consistent-hash",
         }
     }
 
-    /// Finds a type by its name.
+    /// Finds one of the standard types by its name.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         [Self::Direct, Self::Fanout, Self::Topic, Self::Headers]
@@ -194,4 +221,10 @@ pub enum TopologyError {
     /// The virtual host has queues.
     #[error("a client has declared another queue in the virtual host: stop it, and try again")]
     HostInUse,
+    /// There would be too many policies.
+    #[error("a cluster has at most {POLICIES_MAX} policies")]
+    TooManyPolicies,
+    /// The key of a binding is no weight.
+    #[error("the binding key of a consistent-hash exchange must be a number above 0")]
+    InvalidWeight,
 }

@@ -7,6 +7,9 @@ pub const TOPOLOGY_BYTES_MAX: usize = 32 << 20;
 /// Size of one host, exchange or binding. An AMQP method is smaller.
 pub const TOPOLOGY_ITEM_BYTES_MAX: usize = 64 << 10;
 
+/// Policies of a cluster. Each is compared with every queue of its virtual host.
+pub const POLICIES_MAX: usize = 2_000;
+
 /// What an item counts besides its names and arguments.
 pub(crate) const ITEM_BYTES: usize = 128;
 

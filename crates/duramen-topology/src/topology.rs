@@ -3,12 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::change::{Binding, Change, Declaration, Destination, TopologyError};
+use crate::change::{Binding, Change, Declaration, Destination, ExchangeType, TopologyError};
 use crate::exchange::{Bindings, Exchange};
-use crate::limits::{HOST_PREFIX_BYTES, ITEM_BYTES, TOPOLOGY_BYTES_MAX, TOPOLOGY_ITEM_BYTES_MAX};
+use crate::hashing::weight;
+use crate::limits::{
+    HOST_PREFIX_BYTES, ITEM_BYTES, POLICIES_MAX, TOPOLOGY_BYTES_MAX, TOPOLOGY_ITEM_BYTES_MAX,
+};
 use crate::names::{self, DEFAULT_HOST};
+use crate::policy::{Policies, PolicyId};
 
-/// All virtual hosts, exchanges and bindings. Both ends of each binding exist.
+/// All virtual hosts, exchanges, bindings and policies. Both ends of each binding exist.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Topology {
     /// All hosts but the default one.
@@ -16,6 +20,7 @@ pub struct Topology {
     /// A predefined exchange is here once it has had a binding.
     exchanges: BTreeMap<String, Arc<Exchange>>,
     by_destination: BTreeMap<Destination, Bindings>,
+    policies: Arc<Policies>,
     bytes: usize,
 }
 
@@ -50,12 +55,20 @@ impl Topology {
         self.by_destination.get(destination)
     }
 
+    /// Returns all policies.
+    #[must_use]
+    pub const fn policies(&self) -> &Arc<Policies> {
+        &self.policies
+    }
+
     /// Returns the changes that rebuild the topology, in ascending order.
     pub fn export(&self) -> impl Iterator<Item = Change> {
         let hosts = self.hosts.iter().cloned().map(Change::CreateHost);
         let exchanges = self.exchanges().map(|it| Change::Declare(it.declaration.clone()));
         let bindings = self.exchanges().flat_map(|it| it.bindings());
-        hosts.chain(exchanges).chain(bindings.map(|it| Change::Bind(Binding::clone(it))))
+        let bindings = bindings.map(|it| Change::Bind(Binding::clone(it)));
+        let policies = self.policies.values().cloned().map(Change::SetPolicy);
+        hosts.chain(exchanges).chain(bindings).chain(policies)
     }
 
     /// Checks that a change may be applied.
@@ -82,6 +95,8 @@ impl Topology {
             }
             Change::Bind(new) => {
                 let source = find(&new.source)?;
+                let is_hashing = matches!(source.declaration.kind, ExchangeType::Hash(_));
+                require(!is_hashing || weight(&new.key).is_some(), TopologyError::InvalidWeight)?;
                 match &new.destination {
                     Destination::Queue(name) => {
                         require(has_queue(name), TopologyError::UnknownQueue)?
@@ -90,11 +105,21 @@ impl Topology {
                 }
                 (source.with_key(&new.key).is_some_and(|all| all.contains(new)), new.bytes())
             }
+            Change::SetPolicy(new) => {
+                require(self.has_host(&new.id.host), TopologyError::UnknownHost)?;
+                let old = self.policies.get(&new.id);
+                let has_room = old.is_some() || self.policies.len() < POLICIES_MAX;
+                require(has_room, TopologyError::TooManyPolicies)?;
+                (old.is_some_and(|it| it.bytes() >= new.bytes()), new.bytes())
+            }
             Change::Delete { name, id, if_unused: true } => {
                 let is_unused = self.identified(name, *id).is_none_or(|it| it.by_key.is_empty());
                 return require(is_unused, TopologyError::InUse);
             }
-            Change::Delete { .. } | Change::Unbind(_) | Change::DeleteHost(_) => return Ok(()),
+            Change::Delete { .. }
+            | Change::Unbind(_)
+            | Change::DeleteHost(_)
+            | Change::DeletePolicy(_) => return Ok(()),
         };
         let fits = bytes <= TOPOLOGY_ITEM_BYTES_MAX && self.bytes + bytes <= TOPOLOGY_BYTES_MAX;
         require(exists || fits, TopologyError::Full)
@@ -120,7 +145,16 @@ impl Topology {
                 let own: Vec<_> = own.cloned().collect();
                 let bindings = own.iter().flat_map(|name| self.remove_exchange(name)).collect();
                 self.unbind(bindings);
+                for id in Arc::clone(&self.policies).keys().filter(|id| id.host == host) {
+                    self.delete_policy(id);
+                }
             }
+            Change::SetPolicy(new) => {
+                self.delete_policy(&new.id);
+                self.bytes += new.bytes();
+                Arc::make_mut(&mut self.policies).insert(new.id.clone(), new);
+            }
+            Change::DeletePolicy(id) => self.delete_policy(&id),
             Change::CreateHost(_) | Change::Delete { .. } | Change::DeleteHost(_) => {}
         }
     }
@@ -128,6 +162,12 @@ impl Topology {
     /// Removes the bindings to a deleted queue.
     pub fn forget(&mut self, queue: &Destination) {
         self.unbind(self.bindings_to(queue).into_iter().flatten().cloned().collect());
+    }
+
+    fn delete_policy(&mut self, id: &PolicyId) {
+        if let Some(old) = Arc::make_mut(&mut self.policies).remove(id) {
+            self.bytes -= old.bytes();
+        }
     }
 
     fn identified(&self, name: &str, id: u32) -> Option<&Arc<Exchange>> {

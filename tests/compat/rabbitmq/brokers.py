@@ -25,7 +25,7 @@ def is_open(port):
 @contextmanager
 def rabbitmq(home):
     """One node of conda-forge's package."""
-    (home / "plugins").write_text("[rabbitmq_management].")
+    (home / "plugins").write_text("[rabbitmq_management,rabbitmq_consistent_hash_exchange].")
     files = {"ENABLED_PLUGINS_FILE": "plugins", "CONFIG_FILE": "none.conf", "CONF_ENV_FILE": "none", "MNESIA_BASE": "data", "LOG_BASE": "logs"}
     env = {f"RABBITMQ_{name}": home / file for name, file in files.items()}
     # With the last variable, the script replaces itself with the server.

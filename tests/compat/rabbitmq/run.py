@@ -17,7 +17,8 @@ from pathlib import Path
 
 from secured import HOST
 
-from . import brokers, cases
+from . import brokers, cases, policies
+from .stage import run as run_case
 
 ROOT = Path(__file__).parents[3]
 CACHE = ROOT / "target/compat/rabbitmq"
@@ -80,7 +81,9 @@ def celery(nodes):
 
 
 def record(_):
-    cases.RECORDED.write_text("\n".join(cases.answers(f"{HOST}:{brokers.AMQP}")) + "\n")
+    addresses = f"{HOST}:{brokers.AMQP}", f"{HOST}:{brokers.MANAGEMENT}"
+    policies.EXPORT.write_text(run_case(policies.create_shop, addresses, False) + "\n")
+    cases.RECORDED.write_text("\n".join(cases.answers(*addresses)) + "\n")
     return dict.fromkeys(cases.CASES, "PASS")
 
 

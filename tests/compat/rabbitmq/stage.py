@@ -1,9 +1,10 @@
 """Runs one case on a connection of its own, and notes what the broker answers."""
 
+import http.client
 import json
 import time
 import uuid
-from contextlib import suppress
+from contextlib import closing, suppress
 
 import pika
 from pika.exceptions import AMQPError, ChannelClosedByBroker, ConnectionClosedByBroker, NackError, UnroutableError
@@ -14,7 +15,8 @@ PATIENCE = 20
 class Stage:
     """A channel, and unused names for the queues `q` and `dead` and the exchanges `x` and `y`."""
 
-    def __init__(self, address, exclusive):
+    def __init__(self, address, management, exclusive):
+        self.management = management
         self.address, self.exclusive, self.prefix, self.connections = address, exclusive, uuid.uuid4().hex, []
         self.q, self.dead, self.x, self.y = (f"{self.prefix}{name}" for name in ["q", "dead", "x", "y"])
         self.channel, self.confirming = self.connect(), None
@@ -22,9 +24,17 @@ class Stage:
     def __getattr__(self, name):
         return getattr(self.channel, name)
 
-    def connect(self):
-        self.connections.append(pika.BlockingConnection(pika.URLParameters(f"amqp://{self.address}")))
+    def connect(self, host="%2F"):
+        self.connections.append(pika.BlockingConnection(pika.URLParameters(f"amqp://{self.address}/{host}")))
         return self.connections[-1].channel()
+
+    def http(self, method, path, body=None):
+        """Returns the status and the JSON of a call of the management API. The login is that of `guest`."""
+        headers = {"Authorization": "Basic Z3Vlc3Q6Z3Vlc3Q=", "Content-Type": "application/json"}
+        with closing(http.client.HTTPConnection(self.management, timeout=PATIENCE)) as connection:
+            connection.request(method, f"/api/{path}", None if body is None else json.dumps(body), headers)
+            response = connection.getresponse()
+            return response.status, json.loads(response.read() or "null")
 
     def declare(self, name=None, auto_delete=False, **arguments):
         """The arguments lack their prefix `x-`."""
@@ -89,9 +99,9 @@ class Stage:
         ]
 
 
-def run(case, address, exclusive):
+def run(case, addresses, exclusive):
     """Returns the result of a case, or the code with which its channel or connection was closed."""
-    stage = Stage(address, exclusive)
+    stage = Stage(*addresses, exclusive)
     try:
         result = case(stage)
         # The error of a method without a reply arrives before this reply.

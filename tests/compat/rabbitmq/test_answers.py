@@ -7,7 +7,7 @@ from .cases import DIFFERENCES, RECORDED, answers
 
 def test_answers_are_those_of_rabbitmq_or_listed(cluster):
     listed = [line for line in DIFFERENCES.read_text().splitlines() if line and not line.startswith("# ")]
-    different = set(answers(cluster.nodes[1]["amqp"])) - set(RECORDED.read_text().splitlines())
+    different = set(answers(cluster.nodes[1]["amqp"], cluster.nodes[1]["http"])) - set(RECORDED.read_text().splitlines())
     assert different == set(listed)
 
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use amq_protocol::protocol::basic::{self, AMQPMethod as Basic};
 use amq_protocol::protocol::queue;
-use amq_protocol::types::AMQPValue;
+use amq_protocol::types::{AMQPValue, ShortString};
 use duramen_broker::{Operation, ReceiveRequest, Received, Session, Taking};
 use duramen_env::TaskHandle;
 use duramen_net::{Account, Charge};
@@ -13,15 +13,17 @@ use duramen_queue::Outcome;
 use duramen_types::FeatureLevel;
 use futures::FutureExt as _;
 use futures::future::join_all;
-use tokio::sync::watch;
+use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::Instant;
 
 use super::Channel;
 use super::feed::Feed;
+use super::stream::{StreamFeed, check_partitions};
+use crate::arguments::stream::{Reading, has_offset};
 use crate::deliveries::{ConsumerId, Deliveries, Ended, Lease};
 use crate::error::{Code, Failure};
 use crate::format::{Content, short};
-use crate::labels::Declared;
+use crate::labels::{Declared, topic_name};
 use crate::message::Message;
 use crate::node::{Node, with_retries};
 use crate::queues::DIRECT_REPLY_TO;
@@ -31,7 +33,8 @@ use crate::{arguments, limits};
 #[derive(Debug)]
 pub(crate) struct Consumer {
     id: ConsumerId,
-    queue: Declared,
+    /// The local name of its queue.
+    queue: String,
     stop: watch::Sender<bool>,
     task: TaskHandle<()>,
 }
@@ -55,13 +58,6 @@ pub(crate) struct Taken {
 impl Channel {
     pub(crate) async fn consume(&mut self, consume: basic::Consume) -> Result<(), Failure> {
         let (client, node) = (Arc::clone(&self.client), Arc::clone(&self.client.node));
-        let arguments = arguments::of_consumer(&consume.arguments)?;
-        if arguments.priority != 0 && !node.has_level_nine() {
-            return Err(Failure::unsupported(format!(
-                "x-priority below feature level {}",
-                FeatureLevel::NINE
-            )));
-        }
         let tag = match short(consume.consumer_tag.as_str()) {
             given if given.is_empty() => short(&node.random_name("amq.ctag-")),
             given => given,
@@ -73,6 +69,16 @@ impl Channel {
             let most = limits::CONSUMERS_MAX;
             Code::PreconditionFailed.because(format!("a connection may have {most} consumers"))
         })?;
+        if has_offset(&consume.arguments) || client.names_stream(consume.queue.as_str()).await? {
+            return Box::pin(self.consume_stream(&consume, tag, permit)).await;
+        }
+        let arguments = arguments::of_consumer(&consume.arguments)?;
+        if arguments.priority != 0 && !node.has_level_nine() {
+            return Err(Failure::unsupported(format!(
+                "x-priority below feature level {}",
+                FeatureLevel::NINE
+            )));
+        }
         let name = match consume.queue.as_str() {
             DIRECT_REPLY_TO => self.declare_reply_queue(&consume).await?,
             name => name.to_owned(),
@@ -114,7 +120,57 @@ impl Channel {
             }
             drop(permit);
         });
-        self.consumers.insert(tag.into(), Consumer { id, queue, stop, task });
+        self.consumers.insert(tag.into(), Consumer { id, queue: name, stop, task });
+        Ok(())
+    }
+
+    /// Starts a consumer that reads the topic of a name, whether that is a stream, a queue or neither.
+    async fn consume_stream(
+        &mut self,
+        consume: &basic::Consume,
+        tag: ShortString,
+        permit: OwnedSemaphorePermit,
+    ) -> Result<(), Failure> {
+        let client = Arc::clone(&self.client);
+        let reading = Reading::parse(&consume.arguments)?;
+        if consume.no_ack {
+            return Err(Failure::unsupported("consumers of a stream without acknowledgements"));
+        }
+        if !self.deliveries.state.borrow().has_prefetch() {
+            return Err(
+                Code::PreconditionFailed.because("a consumer of a stream needs a prefetch count")
+            );
+        }
+        let name = client.full(consume.queue.as_str()).into_owned();
+        client.authorize(Operation::Read, &name)?;
+        if let Some(queue) = client.node.known(&name)? {
+            client.check_owner(&queue)?;
+        }
+        let topic = client.node.find(|| Ok(client.node.known_topic(&topic_name(&name, 0)))).await?;
+        let topic = topic.ok_or_else(|| Failure::no_queue(consume.queue.as_str()))?;
+        check_partitions(&topic)?;
+        let id = client.node.env.random.next_u64();
+        let deliveries = Arc::clone(&self.deliveries);
+        let mut feed =
+            StreamFeed::open(deliveries, (id, tag.clone()), (name, &topic), reading).await?;
+        if !consume.nowait {
+            self.send(Basic::ConsumeOk(basic::ConsumeOk { consumer_tag: tag.clone() }));
+        }
+        let (stop, mut stopped) = watch::channel(false);
+        let ended = self.ended.clone();
+        let task = self.client.node.env.tasks.request("amqp-consumer", async move {
+            let feeding =
+                async { ended.send(Ended { id, result: Box::pin(feed.run()).await }).await };
+            tokio::select! {
+                biased;
+                _ = stopped.wait_for(|stop| *stop) => {}
+                () = client.closing() => {}
+                _ = feeding => {}
+            }
+            drop(permit);
+        });
+        self.consumers
+            .insert(tag.into(), Consumer { id, queue: consume.queue.to_string(), stop, task });
         Ok(())
     }
 
@@ -132,7 +188,7 @@ impl Channel {
     /// Stops a consumer. Its unacknowledged messages stay with the channel.
     pub(crate) async fn cancel(&mut self, tag: &str) {
         if let Some(consumer) = self.consumers.remove(tag) {
-            self.reply_queue.take_if(|name| name == consumer.queue.local_name());
+            self.reply_queue.take_if(|name| *name == consumer.queue);
             consumer.stop().await;
         }
     }
@@ -147,7 +203,7 @@ impl Channel {
             self.consumers.iter().find(|(_, it)| it.id == ended.id).map(|(tag, _)| short(tag));
         let Some(consumer_tag) = tag else { return Ok(()) };
         if let Some(consumer) = self.consumers.remove(consumer_tag.as_str()) {
-            self.reply_queue.take_if(|name| name == consumer.queue.local_name());
+            self.reply_queue.take_if(|name| *name == consumer.queue);
         }
         if self.client.peer.accepts_cancel {
             self.send(Basic::Cancel(basic::Cancel { consumer_tag, nowait: true }));
@@ -161,6 +217,22 @@ impl Consumer {
         self.stop.send_replace(true);
         drop(self.task.finished().await);
     }
+}
+
+/// Returns the method that precedes a message for a consumer.
+pub(super) fn delivery(
+    consumer: &ShortString,
+    message: &Message,
+    delivery_tag: u64,
+    redelivered: bool,
+) -> Basic {
+    Basic::Deliver(basic::Deliver {
+        consumer_tag: consumer.clone(),
+        delivery_tag,
+        redelivered,
+        exchange: short(&message.exchange),
+        routing_key: short(&message.routing_key),
+    })
 }
 
 /// The owner of a delivered message until the client acknowledges it.

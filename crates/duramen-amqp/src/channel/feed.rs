@@ -6,7 +6,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use amq_protocol::protocol::basic::{self, AMQPMethod as Basic};
 use amq_protocol::types::ShortString;
 use duramen_broker::ReceiveRequest;
 use duramen_queue::{Outcome, Standing};
@@ -14,11 +13,10 @@ use futures::FutureExt as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::consumer::Keeper;
+use super::consumer::{Keeper, delivery};
 use crate::arguments::ConsumerArguments;
 use crate::deliveries::{ConsumerId, Deliveries, ready_messages};
 use crate::error::{Code, Failure};
-use crate::format::short;
 use crate::labels::Declared;
 use crate::limits;
 use crate::message::Message;
@@ -152,17 +150,8 @@ impl Feed {
             }
         }
         let has_more = taken.messages.len() == count;
-        let method = |message: &Message, delivery_tag, redelivered| {
-            let (exchange, routing_key) = (short(&message.exchange), short(&message.routing_key));
-            let consumer_tag = self.tag.clone();
-            Basic::Deliver(basic::Deliver {
-                consumer_tag,
-                delivery_tag,
-                redelivered,
-                exchange,
-                routing_key,
-            })
-        };
+        let method =
+            |message: &Message, tag, redelivered| delivery(&self.tag, message, tag, redelivered);
         let keeper = if self.needs_ack { Keeper::Consumer(self.id) } else { Keeper::None };
         self.deliveries.deliver(taken, keeper, method).await?;
         Ok(has_more)

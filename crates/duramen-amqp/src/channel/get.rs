@@ -88,6 +88,9 @@ impl Channel {
     ) -> Result<bool, Failure> {
         let (node, session) = (&self.client.node, &self.client.session());
         let queue = self.client.open_queue(Operation::Read, name).await?;
+        if queue.is_stream() {
+            return Err(Failure::unsupported("basic.get from a stream"));
+        }
         if self.deliveries.state.borrow().room() == 0 {
             let reason = format!("the channel holds {} messages", limits::UNACKNOWLEDGED_MAX);
             return Err(Code::PreconditionFailed.because(reason));

@@ -151,6 +151,7 @@ impl Channel {
         if queues.routes.is_empty() && !method.mandatory {
             queues.routes.extend(node.find_lingering(host, &message)?);
         }
+        node.prepare_priorities(session, &message, &mut queues.routes).await?;
         let is_routed = !queues.routes.is_empty();
         batch.add(node, session, message, queues)?;
         Ok(is_routed)

@@ -14,12 +14,9 @@ use crate::error::{Code, Failure};
 use crate::node::client::Client;
 use crate::node::with_retries;
 
-/// The version whose API this is. With a later one, clients would set policies for delivery limits.
-pub(super) const VERSION: &str = "3.13.0";
-
 const CLUSTER_NAME: &str = "duramen";
 
-/// NServiceBus takes `stream_queue` as the sign that dead letters are safe, and does not use streams.
+/// NServiceBus takes `stream_queue` as the sign that dead letters are safe.
 const FEATURE_FLAGS: [&str; 3] = ["implicit_default_bindings", "quorum_queue", "stream_queue"];
 
 impl Call {
@@ -42,10 +39,6 @@ impl Call {
             }
             ("GET", ["feature-flags"]) => self
                 .list(FEATURE_FLAGS.map(|name| json!({"name": name, "state": "enabled"})).into())?,
-            ("GET", ["policies", host @ ..]) => {
-                self.scope(host).await?;
-                self.list(Vec::new())?
-            }
             ("GET", ["aliveness-test", host]) => {
                 self.scope(&[host]).await?;
                 self.node.broker.metadata().refresh().await?;
@@ -72,6 +65,11 @@ impl Call {
         })
     }
 
+    /// The version whose behaviour this is. From 4, clients set policies against the delivery limit.
+    pub(super) fn version(&self) -> &'static str {
+        if self.node.has_level_fourteen() { "4.2.0" } else { "3.13.0" }
+    }
+
     async fn overview(&self) -> Result<Value, Failure> {
         let queues = self.with_counts(self.visible_queues(None)?).await;
         let sum =
@@ -84,9 +82,9 @@ impl Call {
         });
         Ok(json!({
             "product_name": "Duramen",
-            "product_version": VERSION,
-            "rabbitmq_version": VERSION,
-            "management_version": VERSION,
+            "product_version": self.version(),
+            "rabbitmq_version": self.version(),
+            "management_version": self.version(),
             "duramen_version": env!("CARGO_PKG_VERSION"),
             "cluster_name": CLUSTER_NAME,
             "node": node_name(self.node.broker.peers().node_id()),
@@ -125,9 +123,13 @@ impl Call {
         let client = self.client(host).await?;
         tracing::info!(host, "deleting a virtual host");
         node.refresh().await?;
+        let queues = node.broker.queues();
+        for stream in queues.known_streams()?.iter().filter(|it| names::host(&it.name) == host) {
+            with_retries(|| queues.delete_stream(session, stream)).await?;
+        }
         let own = node.all_known()?.filter(|it| names::host(it.name()) == host);
         for queue in own.collect::<Vec<_>>() {
-            with_retries(|| node.broker.queues().delete_with_topics(session, &queue.0)).await?;
+            with_retries(|| queues.delete_with_topics(session, &queue.0)).await?;
         }
         client.change(Change::DeleteHost(host.to_owned())).await.map(|()| Reply::Done)
     }

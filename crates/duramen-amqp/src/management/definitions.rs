@@ -1,16 +1,17 @@
-//! Exports and imports the definitions of virtual hosts, queues, exchanges and bindings.
+//! Exports and imports the definitions of virtual hosts, policies, queues, exchanges and bindings.
 
+use duramen_broker::labels::policy::has_effect;
 use duramen_broker::{Operation, Resource};
 use duramen_topology::names::{self, DEFAULT_HOST};
-use duramen_topology::{Binding, Declaration, Destination};
+use duramen_topology::{Binding, Change, Declaration, Destination, PolicyId, PolicyRole};
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use super::bindings::bind;
-use super::cluster::VERSION;
 use super::format::{self, Object};
+use super::policies::{Body, of_policy};
 use super::{Answer, Call, Reply};
 use crate::error::{Code, Failure};
 use crate::{arguments, limits};
@@ -22,17 +23,42 @@ struct Definitions {
     exchanges: Vec<Object>,
     queues: Vec<Object>,
     bindings: Vec<Object>,
-    policies: Vec<Policy>,
+    policies: Vec<Value>,
     users: Vec<IgnoredAny>,
     permissions: Vec<IgnoredAny>,
     topic_permissions: Vec<IgnoredAny>,
-    parameters: Vec<IgnoredAny>,
+    parameters: Vec<Parameter>,
 }
 
-#[derive(Debug, Deserialize)]
-struct Policy {
+/// The component of a parameter that is a policy.
+const OPERATOR_POLICY: &str = "operator_policy";
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Parameter {
+    component: String,
+    vhost: Option<String>,
     name: String,
-    definition: Map<String, Value>,
+    value: Value,
+}
+
+impl Definitions {
+    /// Returns the policies of both roles, each with its JSON.
+    fn all_policies(&self, host: Option<&str>) -> Vec<(PolicyId, &Value)> {
+        let id = |own_host: Option<&str>, role: PolicyRole, name: &str| {
+            let host = host.or(own_host).unwrap_or(DEFAULT_HOST).to_owned();
+            PolicyId { host, role, name: name.to_owned() }
+        };
+        let mut all = Vec::new();
+        for it in &self.policies {
+            let name = it["name"].as_str().unwrap_or_default();
+            all.push((id(it["vhost"].as_str(), PolicyRole::User, name), it));
+        }
+        for it in self.parameters.iter().filter(|it| it.component == OPERATOR_POLICY) {
+            all.push((id(it.vhost.as_deref(), PolicyRole::Operator, &it.name), &it.value));
+        }
+        all
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -66,14 +92,21 @@ impl Call {
             Destination::Exchange(_) => true,
         };
         let bindings = self.visible_bindings(host, has_end)?;
+        let policies = self.visible_policies(host, PolicyRole::User)?;
+        let parameters = self.visible_policies(host, PolicyRole::Operator)?.into_iter().map(|it| {
+            let value = of_policy(&it);
+            json!({"component": OPERATOR_POLICY, "vhost": it.id.host, "name": it.id.name, "value": value})
+        });
         let lists = [
+            ("policies", format::list(policies.iter().map(of_policy))),
+            ("parameters", format::list(parameters)),
             ("vhosts", format::list(self.hosts()?.into_iter().filter(|_| host.is_none()))),
             ("queues", format::list(queues.iter().map(format::of_queue))),
             ("exchanges", format::list(exchanges.iter().map(format::of_exchange))),
             ("bindings", format::list(bindings.iter().map(|it| format::of_binding(it)))),
         ];
         let lists = lists.map(|(name, list)| format!(r#""{name}":{list}"#)).join(",");
-        Ok(Reply::Text(format!(r#"{{"rabbit_version":"{VERSION}","policies":[],{lists}}}"#)))
+        Ok(Reply::Text(format!(r#"{{"rabbit_version":"{}",{lists}}}"#, self.version())))
     }
 
     async fn import(&self, host: Option<&str>) -> Answer {
@@ -82,9 +115,7 @@ impl Call {
         let is_large = self.request.body.len() > limits::METHOD_BYTES_MAX;
         let _turn = if is_large { Some(self.node.large_import.lock().await) } else { None };
         let all: Definitions = format::decode(&self.request.body)?;
-        if !self.flag("skip_policies") {
-            all.policies.iter().try_for_each(Policy::check)?;
-        }
+        let policies = self.imported_policies(all.all_policies(host))?;
         let parts = [
             (Kind::Exchange, &all.exchanges),
             (Kind::Queue, &all.queues),
@@ -100,6 +131,7 @@ impl Call {
                 self.create_host(&it.name).await?;
             }
         }
+        self.change_policies(&policies).await?;
         for (kind, objects) in parts {
             let add = |index: usize| async move {
                 let it = &objects[index];
@@ -112,12 +144,36 @@ impl Call {
                 .try_for_each_concurrent(limits::TOPICS_IN_PARALLEL, add)
                 .await?;
         }
+        let imported =
+            |role| policies.iter().filter_map(Change::policy).filter(|id| id.role == role).count();
         Ok(Reply::Json(json!({"skipped": {
             "users": all.users.len(),
             "permissions": all.permissions.len() + all.topic_permissions.len(),
-            "policies": all.policies.len(),
-            "parameters": all.parameters.len(),
+            "policies": all.policies.len() - imported(PolicyRole::User),
+            "parameters": all.parameters.len() - imported(PolicyRole::Operator),
         }})))
+    }
+
+    /// Checks the policies of a file, and returns those to set.
+    fn imported_policies(&self, all: Vec<(PolicyId, &Value)>) -> Result<Vec<Change>, Failure> {
+        let mut changes = Vec::new();
+        for (id, json) in all.into_iter().filter(|_| !self.flag("skip_policies")) {
+            let mut keys = json["definition"].as_object().into_iter().flat_map(|it| it.keys());
+            let is_hint = !keys.any(|key| has_effect(key));
+            // A hint can still keep a policy with a lower priority from its queues.
+            if is_hint && (!self.node.has_level_fourteen() || json["pattern"].is_null()) {
+                continue;
+            }
+            if !self.node.has_level_fourteen() {
+                let feature = format!("the policy '{}' below feature level 14", id.name);
+                return Err(Failure::unsupported(feature));
+            }
+            let invalid =
+                |error| Code::PreconditionFailed.because(format!("policy '{}': {error}", id.name));
+            let body = Body::deserialize(json).map_err(invalid)?;
+            changes.push(Change::SetPolicy(body.to_policy(id)?));
+        }
+        Ok(changes)
     }
 
     async fn add(&self, host: Option<&str>, kind: Kind, it: &Object) -> Result<(), Failure> {
@@ -164,19 +220,5 @@ impl Kind {
             if failure.code == Code::NotFound { Code::PreconditionFailed } else { failure.code };
         let host = it.vhost.as_deref().unwrap_or(DEFAULT_HOST);
         code.because(format!("{what} in '{host}': {}", failure.reason))
-    }
-}
-
-impl Policy {
-    /// Refuses a policy that changes the delivery. The others only say how to store messages.
-    fn check(&self) -> Result<(), Failure> {
-        let is_hint = |key: &str| {
-            key.starts_with("ha-") || arguments::STORAGE_HINTS.contains(&&*format!("x-{key}"))
-        };
-        let Some(key) = self.definition.keys().find(|key| !is_hint(key)) else { return Ok(()) };
-        Err(Failure::unsupported(format!(
-            "policies, and '{}' sets {key}: give its queues that argument, and add ?skip_policies=true",
-            self.name
-        )))
     }
 }

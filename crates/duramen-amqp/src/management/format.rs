@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::error::{Code, Failure};
-use crate::exchanges::type_name;
+use crate::exchanges::{hash_argument, type_name};
 use crate::format::{as_integer, as_text, decode_table, exact_short, text_value};
 use crate::labels::{
     self, AUTO_DELETE, DEAD_EXCHANGE, DEAD_ROUTING_KEY, DURABLE, Declared, QUEUE_TYPE,
@@ -131,7 +131,9 @@ fn of_value(value: &AMQPValue) -> Value {
 }
 
 pub(super) fn of_queue(queue: &Declared) -> Value {
-    let arguments = queue.labels("label.amqp.x-").map(|(key, text)| {
+    let arguments = queue.labels("label.amqp.x-").map(|(key, _)| key);
+    let declared = arguments.filter_map(|key| Some((key, queue.declared(key)?)));
+    let arguments = declared.map(|(key, text)| {
         let parsed =
             text.parse::<u64>().map(Value::from).or_else(|_| text.parse::<bool>().map(Value::from));
         let value = parsed.ok().filter(|_| ![DEAD_EXCHANGE, DEAD_ROUTING_KEY].contains(&key));
@@ -155,6 +157,7 @@ pub(super) fn of_exchange(it: &Declaration) -> Value {
     let alternate = it.alternate.as_deref().map(|name| ("alternate-exchange", names::local(name)));
     let arguments =
         alternate.into_iter().chain(it.is_delaying.then_some(("x-delayed-type", it.kind.name())));
+    let arguments = arguments.chain(hash_argument(it));
     json!({
         "name": names::local(&it.name),
         "vhost": names::host(&it.name),

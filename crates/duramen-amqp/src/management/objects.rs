@@ -69,7 +69,7 @@ impl Call {
                 let mut value = format::of_queue(&queue);
                 value["exclusive"] = queue.owner().is_some().into();
                 value["consumers"] = consumers.into();
-                value["effective_policy_definition"] = json!({});
+                self.add_policies(&queue, &mut value);
                 value["state"] = "down".into();
                 let counting = self.node.count_messages(&self.request.session, &queue);
                 if let Ok(Ok(counts)) = tokio::time::timeout_at(deadline, counting).await {

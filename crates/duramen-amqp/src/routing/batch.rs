@@ -150,7 +150,7 @@ pub(super) fn seal(
     message.remove_header("BCC");
     let recipients = routes.into_iter().map(|route| {
         let queue = Declared(route.queue);
-        let mut terms = Terms { priority, ..Terms::default() };
+        let mut terms = Terms { priority: queue.priority(priority), ..Terms::default() };
         if route.is_delayed {
             terms.postpone_ms = delay_ms.unwrap_or(0);
         }

@@ -56,6 +56,11 @@ impl Exchanges {
     pub async fn restore(&self, session: &Session, items: &[Bytes]) -> Result<(), BrokerError> {
         self.gate.admit_operator(session, "restore exchanges and bindings")?;
         let changes: Vec<_> = items.iter().map(|item| decode(item)).collect::<Result<_, _>>()?;
+        for change in &changes {
+            if let Change::SetPolicy(policy) = change {
+                super::policies::check_policy(policy)?;
+            }
+        }
         self.commit_all(&changes).await?.into_iter().try_for_each(|result| match result {
             Err(BrokerError::Refused(
                 Refusal::UnknownQueue

@@ -6,7 +6,7 @@ use duramen_boxed::boxed;
 use duramen_metadata::{Command, Queue, QueueChange, Refusal, State};
 use duramen_node::catch_up;
 use duramen_topology::names::exchange_queue;
-use duramen_topology::{Binding, Change, Declaration, Destination, labels};
+use duramen_topology::{Binding, Change, Declaration, Destination, ExchangeType, labels};
 use duramen_types::{FeatureLevel, QueueId};
 
 use super::{Exchanges, is_labelled, propose};
@@ -31,6 +31,11 @@ impl Exchanges {
         require(FeatureLevel::SIX)?;
         self.read(|topology| topology.check(change, |_| true))?.map_err(Refusal::from)?;
         match change {
+            Change::SetPolicy(_)
+            | Change::DeletePolicy(_)
+            | Change::Declare(Declaration { kind: ExchangeType::Hash(_), .. }) => {
+                Ok(require(FeatureLevel::FOURTEEN)?)
+            }
             Change::CreateHost(_)
             | Change::DeleteHost(_)
             | Change::Declare(Declaration { is_delaying: true, .. }) => {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use duramen_metadata::Queue;
 use duramen_metadata::aliases::amqp::is_half_deleted;
+use duramen_topology::hashing::{self, Hashed};
 use duramen_topology::{Binding, Destination, Exchange, ExchangeType, names};
 use duramen_types::QueueId;
 
@@ -26,6 +27,9 @@ pub trait Routable: Send + Sync {
 
     /// Whether the headers match the arguments of a binding.
     fn matches(&self, arguments: &[u8]) -> bool;
+
+    /// Returns the value of the part that a consistent-hash exchange uses.
+    fn hashed(&self, part: &Hashed) -> Vec<u8>;
 }
 
 /// A queue that receives a message.
@@ -137,7 +141,7 @@ impl Router<'_, '_> {
             self.delays.push(names::local(name).to_owned());
         }
         let is_delayed = is_delayed || exchange.declaration.is_delaying;
-        let mut alternate = exchange.declaration.alternate.as_ref();
+        let mut is_routed = false;
         for binding in self.matching(&exchange).await? {
             self.step(LOOKUP_WORK).await?;
             match &binding.destination {
@@ -145,9 +149,14 @@ impl Router<'_, '_> {
                 Destination::Queue(name) if self.add_queue(name, is_delayed)? => {}
                 Destination::Queue(_) => continue,
             }
-            alternate = None;
+            is_routed = true;
         }
-        self.pending.extend(alternate.map(|name| (name.clone(), is_delayed)));
+        if !is_routed {
+            let policies = self.exchanges.policies()?;
+            self.step(policies.count() * LOOKUP_WORK).await?;
+            let alternate = policies.alternate(&exchange.declaration);
+            self.pending.extend(alternate.map(|name| (name, is_delayed)));
+        }
         Ok(true)
     }
 
@@ -159,7 +168,12 @@ impl Router<'_, '_> {
         Self: 'e,
     {
         let mut found = Vec::new();
-        match exchange.declaration.kind {
+        match &exchange.declaration.kind {
+            ExchangeType::Hash(part) => {
+                self.step(exchange.bindings().count() * LOOKUP_WORK).await?;
+                let bindings = exchange.bindings().map(AsRef::as_ref);
+                return Ok(Vec::from_iter(hashing::choose(bindings, &self.message.hashed(part))));
+            }
             ExchangeType::Fanout => found.extend(exchange.bindings()),
             ExchangeType::Direct => {
                 found.extend(self.keys.iter().filter_map(|key| exchange.with_key(key)).flatten())
@@ -184,8 +198,9 @@ impl Router<'_, '_> {
 
     /// Returns whether the queue exists.
     fn add_queue(&mut self, name: &str, is_delayed: bool) -> Result<bool, BrokerError> {
-        let queue = self.exchanges.gate.local()?.metadata().state().queues().get(name).cloned();
-        let Some(queue) = queue.filter(|it| is_routable(it)) else { return Ok(false) };
+        let state = self.exchanges.gate.local()?.metadata().state();
+        let queue = state.queues().get(name).filter(|it| is_routable(it)).cloned();
+        let Some(queue) = queue.or_else(|| state.stream(name)) else { return Ok(false) };
         self.routes.entry(queue.id).or_insert(Route { queue, is_delayed });
         Ok(true)
     }

@@ -16,6 +16,16 @@ use duramen_types::label::is_set;
 use super::changed;
 use crate::error::BrokerError;
 
+/// The start of these labels. That of an argument continues with its name.
+pub const PREFIX: &str = "label.amqp.";
+
+/// The declared type.
+pub const QUEUE_TYPE: &str = "label.amqp.x-queue-type";
+/// Of a stream: for how long it keeps a message.
+pub const MAX_AGE: &str = "label.amqp.x-max-age";
+/// The valid values of [`MAX_AGE`].
+pub const AGE: &str = "a number with one of the units Y, M, D, h, m and s";
+
 /// The declared number of ready messages.
 pub const MAX_LENGTH: &str = "label.amqp.x-max-length";
 /// Their declared size.
@@ -45,6 +55,39 @@ const ALIASES: [(&str, &str); 7] = [
     (CONSUMER_TIMEOUT, keys::WORKER_TIMEOUT.name()),
     (SINGLE_CONSUMER, keys::ACTIVE_WORKERS.name()),
 ];
+
+/// The types of RabbitMQ's queues.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum QueueType {
+    /// The default.
+    Classic,
+    /// It counts deliveries, and has two priorities.
+    Quorum,
+    /// A topic, which consumers read from a position.
+    Stream,
+}
+
+impl QueueType {
+    /// Reads the labels of a queue or a stream.
+    #[must_use]
+    pub fn of(labels: &Settings) -> Self {
+        match labels.get(QUEUE_TYPE).map(String::as_str) {
+            Some("quorum") => Self::Quorum,
+            Some("stream") => Self::Stream,
+            _ => Self::Classic,
+        }
+    }
+}
+
+/// Returns the milliseconds of an [`AGE`].
+#[must_use]
+pub fn age_ms(text: &str) -> Option<i64> {
+    const DAY: i64 = 86_400;
+    let units = [('Y', 365 * DAY), ('M', 30 * DAY), ('D', DAY), ('h', 3_600), ('m', 60), ('s', 1)];
+    let (number, seconds) =
+        units.into_iter().find_map(|it| Some((text.strip_suffix(it.0)?, it.1)))?;
+    i64::from(number.parse::<u32>().ok()?).checked_mul(seconds * 1_000)
+}
 
 /// Whether the listener must apply a declared time, because its setting is missing or was rounded up.
 #[must_use]
@@ -89,7 +132,11 @@ pub(crate) fn translate(
     change: &mut QueueChange,
     level: FeatureLevel,
 ) -> Result<(), BrokerError> {
-    changed(before, &change.set).try_for_each(|(key, value)| check(key, value))?;
+    for (key, value) in changed(before, &change.set) {
+        let invalid =
+            |expected| BrokerError::invalid("label", format!("{key}: expected {expected}"));
+        check(key, value).map_err(invalid)?;
+    }
     normalize_flags(change, level);
     let mut after = before.clone();
     after.retain(|key, _| !change.unset.contains(key));
@@ -151,8 +198,11 @@ fn normalize_flags(change: &mut QueueChange, level: FeatureLevel) {
     }
 }
 
-fn check(key: &str, value: &str) -> Result<(), BrokerError> {
-    let checked = match key {
+/// Returns what was expected instead of a value.
+pub(super) fn check(key: &str, value: &str) -> Result<(), String> {
+    match key {
+        MAX_AGE if age_ms(value).is_none() => Err(AGE.to_owned()),
+        QUEUE_TYPE => check_word(value, &["classic", "quorum"]),
         MESSAGE_TTL => check_number(value, 0..=MILLIS_END),
         EXPIRES | CONSUMER_TIMEOUT => check_number(value, 1..=MILLIS_END),
         MAX_PRIORITY => check_number(value, 0..=u8::MAX.into()),
@@ -161,8 +211,7 @@ fn check(key: &str, value: &str) -> Result<(), BrokerError> {
         OVERFLOW => check_word(value, &["drop-head", "reject-publish", REJECT_TO_EXCHANGE]),
         _ if FLAGS.contains(&key) => check_word(&value.to_ascii_lowercase(), &["true", "false"]),
         _ => Ok(()),
-    };
-    checked.map_err(|expected| BrokerError::invalid("label", format!("{key}: expected {expected}")))
+    }
 }
 
 fn check_number(value: &str, range: RangeInclusive<i64>) -> Result<(), String> {

@@ -183,6 +183,19 @@ impl Queues {
         self.change(&queue, &edit, Command::AlterQueue(change)).await
     }
 
+    /// Gives a quorum queue its two priorities. A queue with priorities reads its whole backlog, so this
+    /// waits for the first urgent message. The listener has authorized the publisher.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    #[boxed]
+    pub async fn enable_priorities(&self, queue: &Queue) -> Result<(), BrokerError> {
+        let set = [keys::MAX_PRIORITY.with(1)].into();
+        let change =
+            QueueChange { name: queue.name.clone(), id: queue.id, set, ..QueueChange::default() };
+        self.alter_labels(self.gate.local()?, queue, change).await
+    }
+
     /// Deletes a queue with its open messages and dead letters. Its topics remain.
     ///
     /// # Errors
@@ -387,6 +400,7 @@ impl Queues {
         self.check_routes(caller, before, queue, edit).await?;
         labels::authorize_routes(local, caller, before, queue)?;
         labels::servicebus::authorize_diversion(local, caller, before, queue)?;
+        labels::policy::authorize_declared(local, caller, before, queue)?;
         labels::check_owners(local, caller, before, queue, &edit.set)?;
         if !edit.owns_topics {
             labels::authorize_leftovers(local, caller, before, queue)?;
@@ -406,7 +420,7 @@ impl Queues {
     }
 
     /// Commits the command of an edit, and waits for the leaders of the queue's partitions.
-    async fn change(
+    pub(super) async fn change(
         &self,
         planned: &Queue,
         edit: &QueueEdit,

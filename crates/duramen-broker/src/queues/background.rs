@@ -66,7 +66,8 @@ impl Queues {
                 self.history.record(step, reports);
             }
         };
-        tokio::join!(starting, reporting, self.run_reaper(local), self.reap_topics(local));
+        let reaping = async { tokio::join!(self.run_reaper(local), self.reap_topics(local)) };
+        tokio::join!(starting, reporting, reaping, self.sweep_policies(local));
     }
 
     async fn report(

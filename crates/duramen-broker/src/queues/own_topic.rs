@@ -8,6 +8,7 @@ use duramen_metadata::{PlanError, Queue, Refusal, Settings, Topic, TopicEdit, To
 use duramen_node::find_fresh;
 use duramen_queue::keys::{self, Beginning, Retry};
 use duramen_topology::names::EXCHANGE_PREFIX;
+use duramen_types::FeatureLevel;
 use duramen_types::label::is_set;
 use futures::future::try_join_all;
 
@@ -20,7 +21,6 @@ use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::labels::{CREATED_FOR, TEMPORARY, is_topic_of};
 use crate::limits;
-use duramen_types::FeatureLevel;
 
 /// A queue to create, with the topics that exist for it.
 #[derive(Clone, Debug)]
@@ -147,7 +147,7 @@ impl Queues {
     }
 
     /// Creates a topic. Returns its name if it existed before.
-    async fn find_or_create<'a>(
+    pub(super) async fn find_or_create<'a>(
         &self,
         session: &Session,
         name: &'a str,

@@ -6,6 +6,7 @@ use duramen_broker::{EXCHANGE_PREFIX, SCHEMAS_TOPIC};
 use duramen_client::{Client, TopicId};
 use duramen_command::error::CliError;
 use duramen_metadata::aliases;
+use duramen_metadata::aliases::amqp::STREAM;
 use duramen_proto::v1::CatalogTopic;
 use duramen_queue::Policy;
 use duramen_queue::keys::{DEAD_LETTERS, FORWARD};
@@ -50,6 +51,15 @@ impl Existing {
             topics: topics.map(|topic| (topic.name.clone(), topic)).collect(),
             queues: queues.into_iter().map(|queue| (queue.name.clone(), queue)).collect(),
         })
+    }
+
+    /// Returns the virtual hosts with further queues or streams of AMQP, whose messages a policy could drop.
+    fn hosts_of_others(&self, restored: &BTreeSet<&String>) -> BTreeSet<String> {
+        let queues =
+            self.queues.values().filter(|it| it.settings.contains_key(ID)).map(|it| &it.name);
+        let streams = self.topics.values().filter_map(|it| it.settings.get(STREAM));
+        let others = queues.chain(streams).filter(|name| !restored.contains(name));
+        others.map(|name| names::host(name).into_owned()).collect()
     }
 
     /// Fails if a topic's name is taken. The cluster checks each name again.
@@ -205,18 +215,34 @@ fn select_topology(
                     .get(&it.name)
                     .is_none_or(|own| own.settings.get(ID) == it.settings.get(ID))
         };
-        let queues = manifest.queues.iter().filter(is_related).map(|it| &it.name).collect();
+        let streams = manifest.topics.iter().filter_map(|it| it.settings.get(STREAM));
+        let queues =
+            manifest.queues.iter().filter(is_related).map(|it| &it.name).chain(streams).collect();
         let is_finished = !manifest.topics.is_empty()
             && manifest
                 .topics
                 .iter()
                 .all(|it| existing.topics.get(&it.name).is_some_and(|it| !it.restoring));
-        return topology::missing(saved, &queues, &existing.topology, is_finished, progress);
+        let mut changes =
+            topology::missing(saved, &queues, &existing.topology, is_finished, progress);
+        let hosts = existing.hosts_of_others(&queues);
+        for change in
+            changes.extract_if(.., |it| it.policy().is_some_and(|id| hosts.contains(&id.host)))
+        {
+            let name = change.policy().map(|id| id.name.as_str()).unwrap_or_default();
+            progress.note(&format!(
+                "skipped the AMQP policy {name:?}: its virtual host has other queues"
+            ));
+        }
+        return changes;
     }
-    if saved.exchanges().next().is_some() && !manifest.queues.is_empty() {
-        progress.note("AMQP exchanges and bindings are not restored with --topic");
+    let has_routes = saved.exchanges().next().is_some() || !saved.policies().is_empty();
+    if has_routes && !manifest.queues.is_empty() {
+        progress.note("AMQP exchanges, bindings and policies are not restored with --topic");
     }
-    let hosts: BTreeSet<_> = manifest.queues.iter().map(|it| names::host(&it.name)).collect();
+    let streams = manifest.topics.iter().filter_map(|it| it.settings.get(STREAM));
+    let restored = manifest.queues.iter().map(|it| &it.name).chain(streams);
+    let hosts: BTreeSet<_> = restored.map(|name| names::host(name)).collect();
     let missing =
         hosts.into_iter().filter(|it| saved.has_host(it) && !existing.topology.has_host(it));
     missing.map(|host| Change::CreateHost(host.into_owned())).collect()

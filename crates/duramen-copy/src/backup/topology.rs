@@ -74,6 +74,7 @@ pub(super) fn missing(
             Destination::Queue(name) => queues.contains(name),
             Destination::Exchange(name) => !unrelated.contains(name),
         },
+        Change::SetPolicy(it) => !is_finished && !existing.policies().contains_key(&it.id),
         _ => true,
     };
     let existing: BTreeSet<_> = existing.export().collect();

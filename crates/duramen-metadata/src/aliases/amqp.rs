@@ -35,6 +35,9 @@ pub const OWNER: &str = "label.amqp.owner";
 /// Of a queue with several topics: their deletion has begun.
 pub const DELETING: &str = "label.amqp.deleting";
 
+/// Of a topic: the full name of the stream that it is. It has an effect from feature level 14.
+pub const STREAM: &str = "label.amqp.stream";
+
 /// The longest time in milliseconds: ten years, as in RabbitMQ.
 pub const MILLIS_END: i64 = 315_360_000_000;
 /// A message must exceed its limit before it reaches the largest `max.deliveries`.

@@ -25,18 +25,23 @@ impl State {
 
     pub(super) fn change_topology(&mut self, change: &Change) -> Result<Outcome, Refusal> {
         if let Change::DeleteHost(host) = change
-            && self.queues.iter().any(|it| names::host(&it.name) == **host)
+            && self
+                .queues
+                .iter()
+                .cloned()
+                .chain(self.streams())
+                .any(|it| names::host(&it.name) == **host)
         {
             return Err(TopologyError::HostInUse.into());
         }
-        self.topology.check(change, |name| self.queues.get(name).is_some())?;
+        self.topology.check(change, |name| self.is_destination(name))?;
         Arc::make_mut(&mut self.topology).apply(change.clone());
         Ok(Outcome::TopologyChanged)
     }
 
     pub(super) fn unbind_queue(&mut self, name: &str) {
         let queue = Destination::Queue(name.to_owned());
-        if self.topology.bindings_to(&queue).is_some() {
+        if self.topology.bindings_to(&queue).is_some() && !self.is_destination(name) {
             Arc::make_mut(&mut self.topology).forget(&queue);
         }
     }

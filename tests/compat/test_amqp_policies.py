@@ -1,0 +1,96 @@
+"""What the recorded answers of RabbitMQ cannot show about policies: other protocols, permissions, failures and backups."""
+
+import json
+
+from http_api import Api
+from secured import HTTP, password_login, wait_for
+from test_amqp import drain, duramen, receiver, sender  # noqa: F401
+from test_amqp_management import api, call  # noqa: F401
+from test_amqp_management import sender as open_channel
+from test_amqp_sizes import single_node
+from test_dead_exchange import arrived, reject_next
+from test_guards import dead_letters_to, node  # noqa: F401
+
+# Imported fixtures are the parameters of the tests.
+# ruff: noqa: F811
+
+
+def policy(pattern, **definition):
+    return {"pattern": pattern, "definition": {key.replace("_", "-"): value for key, value in definition.items()}}
+
+
+def setting(cluster, queue, key):
+    return next(it["value"] for it in json.loads(duramen(cluster, f"queue describe {queue} --json"))["settings"] if it["name"] == key)
+
+
+def test_policy_spares_the_queues_of_other_protocols(cluster, api, sender, name):
+    duramen(cluster, f"queue create {name}.native")
+    sender.queue_declare(f"{name}.declared")
+    assert call(api, "PUT", f"policies/%2F/{name}", policy(name, max_length=1)) == 201
+    assert [setting(cluster, f"{name}.{it}", "max.length") for it in ["native", "declared"]] == ["unlimited", "1"]
+    assert [call(api, "GET", f"queues/%2F/{name}.{it}")["policy"] for it in ["native", "declared"]] == [None, name]
+
+
+def test_queue_that_has_missed_its_policy_gets_it_without_a_call(cluster, api, sender, name):
+    sender.queue_declare(name)
+    call(api, "PUT", f"policies/%2F/{name}", policy(name, max_length=1))
+    duramen(cluster, f"queue alter {name} --reset label.amqp.x-max-length --reset label.amqp.declared.max-length")
+    wait_for(lambda: setting(cluster, name, "max.length") == "1")
+
+
+def test_queue_of_an_earlier_version_gets_no_delivery_limit(cluster, api, sender, name):
+    sender.queue_declare(name, durable=True)
+    duramen(cluster, f"queue alter {name} --set label.amqp.x-queue-type=quorum")
+    for queue in name, f"{name}.new":
+        sender.queue_declare(queue, durable=True, arguments={"x-queue-type": "quorum"})
+    assert [call(api, "GET", f"queues/%2F/{it}")["delivery_limit"] for it in [name, f"{name}.new"]] == ["unlimited", 20]
+    assert setting(cluster, name, "max.deliveries") == "1000"
+
+
+def test_expired_queue_takes_its_topic_along(cluster, api, sender, name):
+    sender.queue_declare(name)
+    call(api, "PUT", f"policies/%2F/{name}", policy(name, expires=100))
+    wait_for(lambda: name not in duramen(cluster, "topic list"))
+
+
+def test_only_the_exchange_of_a_policy_needs_no_permission(node):
+    admin, shop = node.channel("admin"), node.tenant("shop")
+    admin_api, shop_api = node.api("admin"), node.api("shop")
+    for queue in "archive", "bank":
+        admin.queue_declare(queue)
+    rule = policy(r"^shop\.", dead_letter_exchange="", dead_letter_routing_key="archive")
+    for kind in "policies", "operator-policies":
+        assert [call(shop_api, method, f"{kind}/%2F/p", rule) for method in ["PUT", "GET", "DELETE"]] == [401] * 3
+    assert call(admin_api, "PUT", "policies/%2F/p", rule) == 201
+    assert call(shop_api, "GET", "policies") == call(shop_api, "GET", "definitions")["policies"] == []
+    for queue, arguments in {"shop.own": dead_letters_to("bank"), "shop.half": {"x-dead-letter-exchange": ""}, "shop.plain": {}}.items():
+        shop.queue_declare(queue, arguments=arguments)
+        shop.basic_publish("", queue, queue)
+        reject_next(shop, queue)
+    assert arrived(admin, "archive") == ["shop.plain"]
+    assert [node.json(f"queue describe shop.{it}")["partitions"][0]["dead"] for it in ["own", "half"]] == [1, 1]
+    assert drain(admin, "bank") == []
+    forged = "queue alter shop.plain --set label.amqp.declared.dead-letter-routing-key=bank"
+    assert "only a policy" in node.run(forged, password_login("shop"), code=1)
+
+
+def test_restore_has_policies_streams_and_hashes_but_limits_no_other_queue(tmp_path):
+    with single_node(tmp_path / "old") as (old, old_address), single_node(tmp_path / "new") as (new, address):
+        old.start([1], "off"), new.start([1], "off")
+        before, after = (Api(it.addresses(HTTP)) for it in (old, new))
+        for host in "/", "shop":
+            path = host.replace("/", "%2F")
+            call(before, "PUT", f"vhosts/{path}")
+            call(before, "PUT", f"policies/{path}/short", policy("jobs", max_length=1))
+            channel = open_channel(old_address, host)
+            channel.queue_declare("jobs", durable=True)
+        channel.queue_declare("log", durable=True, arguments={"x-queue-type": "stream", "x-max-age": "7D"})
+        channel.exchange_declare("shards", "x-consistent-hash", arguments={"hash-header": "user"})
+        channel.queue_bind("log", "shards", "1")
+        channel.basic_publish("shards", "", "kept")
+        open_channel(address, "/").queue_declare("other-jobs")
+        old.run(f"backup {tmp_path}/backup", login="")
+        new.run(f"restore {tmp_path}/backup", login="")
+        assert call(after, "GET", "definitions/shop") == call(before, "GET", "definitions/shop")
+        assert call(after, "GET", "queues/shop/log")["messages"] == 1
+        assert [it["vhost"] for it in call(after, "GET", "policies")] == ["shop"]
