@@ -3,12 +3,14 @@
 //! - every confirmed message reaches the work queue, and passes the delay queue in its order;
 //! - a binding routes from its confirmation until its removal, or that of its queue;
 //! - an exclusive queue gets no message twice, and does not outlast its connection;
+//! - a stream has every confirmed message;
 //! - the drawn settings for dead letters, delays and the lifetime of a queue hold.
 
 mod channel;
 mod detour;
 mod drawn;
 mod lifetime;
+mod stream;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -17,7 +19,8 @@ use std::time::Duration;
 use amq_protocol::protocol::queue::{AMQPMethod as Queue, Bind, Declare, Delete, Unbind};
 use amq_protocol::types::AMQPValue;
 use duramen_env::Env;
-use futures::future::{Either, select};
+use duramen_types::FeatureLevel;
+use futures::future::{Either, OptionFuture, select};
 use tokio::time::{sleep, timeout};
 
 use self::channel::{Channel, Ended, Outcome};
@@ -65,6 +68,10 @@ pub(super) async fn run(world: &World) {
     if let Some(detour) = it.drawn.detour {
         it.repeat(async |channel| detour::declare(channel, detour).await).await;
     }
+    let has_stream = it.drawn.has_stream && world.plan.level == FeatureLevel::NEWEST;
+    if has_stream {
+        it.repeat(async |channel| stream::declare(channel).await).await;
+    }
     // A queue that expires is declared just before its use.
     if let Some(lifetime) = it.drawn.lifetime
         && !matches!(lifetime, Lifetime::Idle | Lifetime::IdleTimeoutOff)
@@ -75,7 +82,8 @@ pub(super) async fn run(world: &World) {
     futures::join!(
         Box::pin(check_routing(&it)),
         Box::pin(it.check_detour()),
-        Box::pin(it.check_lifetime())
+        Box::pin(it.check_lifetime()),
+        OptionFuture::from(has_stream.then(|| Box::pin(it.check_stream())))
     );
 }
 

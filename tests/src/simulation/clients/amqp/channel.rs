@@ -14,6 +14,8 @@ use tokio::time::timeout;
 /// The heartbeat interval, and how long the client waits for a frame.
 const PATIENCE_SECONDS: u16 = 5;
 
+const STREAM_OFFSET: &str = "x-stream-offset";
+
 /// Why a channel is of no further use.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Ended {
@@ -167,6 +169,14 @@ impl Channel {
         .await
     }
 
+    pub(super) async fn consume_from(&mut self, stream: &str, offset: i64) -> Outcome {
+        let qos = basic::Qos { prefetch_count: 3, global: false };
+        self.call(Method::Basic(Basic::Qos(qos))).await?;
+        let mut consume = basic::Consume { queue: stream.into(), ..Default::default() };
+        consume.arguments.insert(STREAM_OFFSET.into(), AMQPValue::LongLongInt(offset));
+        self.call(Method::Basic(Basic::Consume(consume))).await
+    }
+
     /// Rejects the next message. The following call skips its content.
     pub(super) async fn reject(&mut self, requeue: bool) -> Outcome {
         let Method::Basic(Basic::Deliver(it)) = self.method().await? else {
@@ -178,14 +188,27 @@ impl Channel {
 
     /// Acknowledges the next message. Returns its number, and whether it was delivered before.
     pub(super) async fn receive(&mut self) -> Outcome<(u64, bool)> {
+        self.acknowledge_next().await.map(|(number, it, _)| (number, it.redelivered))
+    }
+
+    /// Like [`Self::receive`], but returns the offset in a stream.
+    pub(super) async fn receive_with_offset(&mut self) -> Outcome<(u64, Option<i64>)> {
+        let (number, _, headers) = self.acknowledge_next().await?;
+        Ok((number, headers.inner().get(STREAM_OFFSET).and_then(AMQPValue::as_long_long_int)))
+    }
+
+    async fn acknowledge_next(&mut self) -> Outcome<(u64, basic::Deliver, FieldTable)> {
         let Method::Basic(Basic::Deliver(it)) = self.method().await? else {
             return Err(Ended::Lost);
         };
-        let (Ok(_), Ok(AMQPFrame::Body(_, body))) = (self.frame().await, self.frame().await) else {
+        let (Ok(AMQPFrame::Header(_, header)), Ok(AMQPFrame::Body(_, body))) =
+            (self.frame().await, self.frame().await)
+        else {
             return Err(Ended::Lost);
         };
         let ack = basic::Ack { delivery_tag: it.delivery_tag, multiple: false };
         self.send(&[AMQPFrame::Method(1, Method::Basic(Basic::Ack(ack)))]).await?;
-        Ok((body.try_into().map_or(u64::MAX, u64::from_be_bytes), it.redelivered))
+        let headers = header.properties.headers().clone().unwrap_or_default();
+        Ok((body.try_into().map_or(u64::MAX, u64::from_be_bytes), it, headers))
     }
 }

@@ -30,6 +30,7 @@ pub(super) struct Drawn {
     pub(super) idle_sends: &'static str,
     /// How much of the faults has passed when the temporary queue is used.
     pub(super) use_at_percent: u32,
+    pub(super) has_stream: bool,
 }
 
 impl Drawn {
@@ -53,6 +54,7 @@ impl Drawn {
             expires_ms: rng.pick(&[3_000, 8_000]),
             idle_sends: rng.pick(&["count", "ignore"]),
             use_at_percent: rng.pick(&[0, 20, 40, 60, 80]),
+            has_stream: rng.percent(50),
         }
     }
 }
