@@ -57,13 +57,15 @@ def request(body, **properties):
 
 
 class Peer:
-    """A connection to the first node of a secured cluster, with one channel. Without a key, it has no login."""
+    """A connection to the first node of a cluster, with one channel. Without a key, it has no login."""
 
-    def __init__(self, cluster, key=None, frame_bytes=65_536, properties=NULL):
+    def __init__(self, cluster, key=None, frame_bytes=65_536, properties=NULL, hostname=NULL):
         host, port = cluster.nodes[1]["amqp"].rsplit(":", 1)
         plain = socket.create_connection((host, port), timeout=60)
         plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.socket = ssl.create_default_context(cafile=cluster.ready["ca"]).wrap_socket(plain, server_hostname=host)
+        self.socket = plain
+        if ca := cluster.ready.get("ca"):
+            self.socket = ssl.create_default_context(cafile=ca).wrap_socket(plain, server_hostname=host)
         self.input = self.socket.makefile("rb")
         self.links = 0
         self.deliveries = 0
@@ -74,7 +76,7 @@ class Peer:
             self.expect(0x44)
         self.socket.sendall(b"AMQP\0\1\0\0")
         self.input.read(8)
-        self.put(described(OPEN, text("test"), NULL, uint(frame_bytes), *[NULL] * 6, properties))
+        self.put(described(OPEN, text("test"), hostname, uint(frame_bytes), *[NULL] * 6, properties))
         self.expect(OPEN)
         self.begin(0)
 
@@ -101,7 +103,7 @@ class Peer:
 
     def attach(self, address, receives=False, name="link"):
         source, target = (address, "replies") if receives else ("test", address)
-        ends = described(0x28, text(source)), described(0x29, text(target))
+        ends = described(0x28, text(source)), described(0x29, NULL if target is None else text(target))
         self.put(described(ATTACH, text(name), uint(self.links), TRUE if receives else FALSE, NULL, NULL, *ends))
         self.expect(ATTACH if receives else FLOW)
         self.links += 1

@@ -20,10 +20,11 @@ use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+pub(crate) use self::format::to_value;
 use crate::error::{Code, Failure};
 use crate::limits;
 use crate::node::Node;
-use crate::node::client::{Agreement, Client, Peer};
+use crate::node::client::Client;
 
 enum Reply {
     Json(Value),
@@ -105,14 +106,8 @@ impl Call {
     /// Returns a client without a connection.
     async fn client(&self, host: &str) -> Result<Client, Failure> {
         self.scope(&[host]).await?;
-        let agreement = Agreement {
-            session: self.request.session.clone(),
-            frame_bytes: limits::FRAME_BYTES_MAX,
-            heartbeat: None,
-            host: host.to_owned(),
-            peer: Peer::default(),
-        };
-        Ok(Client::new(Arc::clone(&self.node), agreement))
+        let session = self.request.session.clone();
+        Ok(Client::without_connection(Arc::clone(&self.node), session, host.to_owned()))
     }
 
     /// Returns the virtual host with which a path ends, or `None` for all.

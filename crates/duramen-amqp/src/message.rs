@@ -26,6 +26,8 @@ use crate::limits;
 const KEY: &str = "x-key";
 const CONTENT_TYPE: &str = "content-type";
 const PREFIX: &str = "amqp-";
+/// The start of the headers in which AMQP 1.0 keeps what has no header of its own.
+const OF_AMQP_1: &str = "servicebus-";
 const EXCHANGE: &str = "amqp-exchange";
 const ROUTING_KEY: &str = "amqp-routing-key";
 const PROPERTIES: &str = "amqp-properties";
@@ -119,6 +121,11 @@ impl Message {
                 (KEY, AMQPValue::LongString(key), _) => {
                     record.key = Some(Bytes::copy_from_slice(key.as_bytes()));
                 }
+                (name, AMQPValue::ByteArray(bytes), _)
+                    if name.starts_with(OF_AMQP_1) && is_plain(name) =>
+                {
+                    add(name, bytes.as_slice());
+                }
                 (name, _, Some(text)) if is_plain(name) => add(name, text.as_bytes()),
                 _ => drop(others.insert(name.clone(), value.clone())),
             }
@@ -168,6 +175,12 @@ impl Message {
         if let Some(name) = exact_short(name) {
             self.headers.get_or_insert_default().insert(name, value);
         }
+    }
+
+    pub(crate) fn remove_id(&mut self) {
+        let all = &self.properties;
+        self.properties = copy!(all, without_record_headers(all),
+            correlation_id with_correlation_id, content_type with_content_type);
     }
 
     pub(crate) fn remove_header(&mut self, name: &str) {

@@ -1,5 +1,6 @@
 //! Passes messages to the exchanges of the broker.
 
+mod addressed;
 pub(crate) mod batch;
 pub(crate) mod letters;
 
@@ -7,11 +8,13 @@ use duramen_broker::{
     BrokerError, DeadLetter, Operation, Resource, Routable, Route, Routed, Session, Work,
 };
 use duramen_topology::hashing::Hashed;
-use duramen_topology::names;
+use duramen_topology::names::{self, exchange_queue};
 
+use self::batch::Batch;
 use crate::error::{Code, Failure};
 use crate::labels::{Declared, topic_name};
 use crate::message::Message;
+use crate::node::client::Client;
 use crate::node::{Node, with_retries};
 use crate::{hashing, headers, limits};
 
@@ -32,10 +35,60 @@ impl Routable for Message {
     }
 }
 
+/// What a publisher learns about its message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Answering {
+    Nothing,
+    /// Whether it has failed.
+    Outcome,
+    /// Also whether it has a queue.
+    Routes,
+}
+
+impl Client {
+    /// Authorizes and routes a message, and adds it to a batch. Returns whether it has a queue.
+    pub(crate) async fn route(
+        &self,
+        session: &Session,
+        batch: &mut Batch,
+        message: Message,
+        answering: Answering,
+        work: &mut Work<'_>,
+    ) -> Result<bool, Failure> {
+        let (node, host) = (&self.node, &self.host);
+        if message.exchange.is_empty() {
+            for key in message.routing_keys()? {
+                let topic = topic_name(&self.full(key), 0);
+                session.authorize(Operation::Write, Resource::Topic(&topic))?;
+            }
+        } else {
+            let name = self.full(&message.exchange);
+            session.authorize(Operation::Describe, Resource::Queue(&exchange_queue(&name)))?;
+            if node.known_exchange(&name)?.is_some_and(|it| it.declaration.is_internal) {
+                return Err(Code::AccessRefused.because("cannot publish to an internal exchange"));
+            }
+        }
+        let needs_fresh_metadata = answering != Answering::Nothing;
+        let mut queues = node.find_queues(host, &message, needs_fresh_metadata, work).await?;
+        if queues.is_none() {
+            node.refresh().await?;
+            queues = node.find_queues(host, &message, needs_fresh_metadata, work).await?;
+        }
+        let mut queues = queues.ok_or_else(|| Failure::no_exchange(&message.exchange))?;
+        if queues.routes.is_empty() && answering != Answering::Routes {
+            queues.routes.extend(node.find_lingering(host, &message)?);
+        }
+        node.prepare_priorities(session, &message, &mut queues.routes).await?;
+        let is_routed = !queues.routes.is_empty();
+        batch.add(node, session, message, queues)?;
+        Ok(is_routed)
+    }
+}
+
 impl Node {
     /// Returns `None` if the exchange of a message does not exist. With `needs_fresh_metadata`, a node that
     /// may be disconnected does not report "no queue".
-    pub(crate) async fn find_queues(
+    async fn find_queues(
         &self,
         host: &str,
         message: &Message,
@@ -58,7 +111,7 @@ impl Node {
     }
 
     /// Gives priorities to the quorum queues that an urgent message is the first to reach.
-    pub(crate) async fn prepare_priorities(
+    async fn prepare_priorities(
         &self,
         session: &Session,
         message: &Message,
@@ -82,11 +135,7 @@ impl Node {
     }
 
     /// Returns the lingering queue that an unroutable message is addressed to, also if it was just revived.
-    pub(crate) fn find_lingering(
-        &self,
-        host: &str,
-        message: &Message,
-    ) -> Result<Option<Route>, Failure> {
+    fn find_lingering(&self, host: &str, message: &Message) -> Result<Option<Route>, Failure> {
         let queue = self.known(&names::full(host, &message.routing_key))?;
         let queue = queue
             .filter(|it| message.exchange.is_empty() && (it.is_lingering() || it.is_visible()));

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use duramen_broker::{AmqpListener, Broker, ManagementRequest, PlainRecord};
+use duramen_broker::{
+    Addressed, AmqpListener, Broker, ManagementRequest, PlainRecord, Publication, Session,
+};
 use duramen_env::{Boxed, Env, Listener};
 use duramen_net::{Admitted, Guest, Incoming};
 use duramen_topology::names;
@@ -87,5 +89,14 @@ impl AmqpListener for Node {
 
     fn manage(self: Arc<Self>, request: ManagementRequest) -> BoxFuture<'static, (u16, Bytes)> {
         Box::pin(management::answer(self, request))
+    }
+
+    fn publish(
+        self: Arc<Self>,
+        session: Session,
+        host: String,
+        messages: Vec<Addressed>,
+    ) -> BoxFuture<'static, Vec<Publication>> {
+        Box::pin(self.publish_addressed(session, host, messages))
     }
 }

@@ -94,7 +94,7 @@ pub use log::traffic::Traffic;
 pub use metadata::Metadata;
 pub use options::{GroupOptions, TierOptions};
 pub use peers::Peers;
-pub use peers::amqp::{AmqpListener, ManagementRequest};
+pub use peers::amqp::{Addressed, AmqpListener, ManagementRequest, Publication};
 pub use peers::relay::Relay;
 pub use queues::follows_policies;
 pub use queues::own_topic::OwnedQueue;

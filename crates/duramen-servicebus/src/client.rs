@@ -26,6 +26,8 @@ use crate::outbox::Outbox;
 pub(crate) struct Client {
     pub(crate) node: Arc<Node>,
     pub(crate) remote: Arc<Remote>,
+    /// The virtual host of RabbitMQ's addresses.
+    pub(crate) host: String,
     pub(crate) outbox: Outbox,
     pub(crate) frame_bytes: usize,
     /// The memory of what the client sends.
@@ -69,7 +71,7 @@ pub(crate) struct Held {
 }
 
 impl Client {
-    pub(crate) fn new(node: Arc<Node>, remote: Arc<Remote>, frame_bytes: u32) -> Self {
+    pub(crate) fn new(node: Arc<Node>, remote: Arc<Remote>, host: &str, frame_bytes: u32) -> Self {
         let memory = node.broker.client_memory();
         let frame_bytes = frame_bytes.max(limits::FRAME_BYTES_MIN) as usize;
         Self {
@@ -83,6 +85,7 @@ impl Client {
             responses: Account::open(memory),
             node,
             remote,
+            host: host[..host.floor_char_boundary(limits::ADDRESS_BYTES_MAX)].to_owned(),
             outbox: Outbox::new(frame_bytes),
             frame_bytes: frame_bytes.min(limits::FRAME_BYTES_MAX as usize),
             logins: Mutex::default(),

@@ -46,7 +46,8 @@ pub(crate) async fn serve(
         _ = stopping.wait_for(|stop| *stop) => return Ok(()),
         agreed = opening => agreed.map_err(std::io::Error::from)??,
     };
-    let client = Arc::new(Client::new(node, opened.remote, open.max_frame_size.0));
+    let host = crate::rabbit::host(open.hostname.as_deref());
+    let client = Arc::new(Client::new(node, opened.remote, host, open.max_frame_size.0));
     if session.require_identity().is_ok() {
         lock(&client.logins).add(&client.node, "", Grant::unlimited(session))?;
     }

@@ -111,7 +111,7 @@ impl Entity {
         Ok(entity)
     }
 
-    async fn find(node: &Node, user: &Session, name: &str) -> Result<Self, Failure> {
+    pub(crate) async fn find(node: &Node, user: &Session, name: &str) -> Result<Self, Failure> {
         let (_, sources) = persist(|| node.broker.queues().find_queue(user, name)).await?;
         let queue =
             node.broker.queues().known_queue(user, name)?.ok_or_else(|| Failure::missing(name))?;
@@ -150,6 +150,10 @@ impl Entity {
 
     pub(crate) fn name(&self) -> &str {
         &self.queue.name
+    }
+
+    pub(crate) fn is_exclusive(&self) -> bool {
+        self.queue.lifetime().holder.is_some()
     }
 
     /// Whether it also forwarded below feature level 14.

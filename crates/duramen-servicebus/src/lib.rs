@@ -9,6 +9,7 @@
 //! - `link`, `management`, `transaction`, `settle` and `routing` execute what clients ask for.
 //! - `client` has the state of a connection, with its channels, links and open transactions.
 //! - `entity` maps entities to queues and topics, and `language` gives the broker their rules.
+//! - `rabbit` reads the addresses of RabbitMQ.
 //! - `node` has what all connections share.
 //! - `rules`, `message` and `format` know no connection.
 
@@ -30,6 +31,7 @@ mod memory;
 mod message;
 mod node;
 mod outbox;
+mod rabbit;
 mod routing;
 mod rules;
 mod serve;

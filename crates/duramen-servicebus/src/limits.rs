@@ -181,3 +181,6 @@ pub(crate) const PAGE_ENTRIES_MAX: usize = 1_000;
 
 /// Entities of a page whose messages are counted at the same time.
 pub(crate) const PARALLEL_COUNTS: usize = 16;
+
+/// The longest time between two extensions of the leases at an address of RabbitMQ.
+pub(crate) const RENEWAL_MAX: Duration = Duration::from_secs(5);

@@ -1,7 +1,9 @@
 //! The work of each kind of link.
 
+mod holding;
 mod inlet;
 mod intake;
+mod publisher;
 mod receiver;
 mod requests;
 mod sender;

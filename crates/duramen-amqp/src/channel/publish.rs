@@ -7,18 +7,17 @@ use std::sync::{Arc, OnceLock};
 use amq_protocol::protocol::basic::{self, AMQPMethod as Basic};
 use amq_protocol::types::ShortString;
 use duramen_auth::Mode;
-use duramen_broker::{Operation, Resource, Session, Work};
+use duramen_broker::{Session, Work};
 use duramen_env::planted::{Planted, is_planted};
-use duramen_topology::names::exchange_queue;
 
 use super::Channel;
 use crate::error::{Code, Failure};
 use crate::format::{Content, decode_properties, short, split_header};
-use crate::labels::topic_name;
 use crate::limits;
 use crate::message::Message;
 use crate::queues::DIRECT_REPLY_TO;
 use crate::reader::Command;
+use crate::routing::Answering;
 use crate::routing::batch::Batch;
 
 /// The reply code of a mandatory message without a queue.
@@ -125,36 +124,16 @@ impl Channel {
         command: &Command,
         work: &mut Work<'_>,
     ) -> Result<bool, Failure> {
-        let (node, host) = (&self.client.node, &self.client.host);
         work.spend(command.header.len()).await;
         let message = self.decode(method, command)?;
-        if message.exchange.is_empty() {
-            for topic in
-                message.routing_keys()?.into_iter().map(|key| topic_name(&self.client.full(key), 0))
-            {
-                session.authorize(Operation::Write, Resource::Topic(&topic))?;
-            }
+        let answering = if method.mandatory {
+            Answering::Routes
+        } else if self.wants_outcome() {
+            Answering::Outcome
         } else {
-            let name = self.client.full(&message.exchange);
-            session.authorize(Operation::Describe, Resource::Queue(&exchange_queue(&name)))?;
-            if node.known_exchange(&name)?.is_some_and(|it| it.declaration.is_internal) {
-                return Err(Code::AccessRefused.because("cannot publish to an internal exchange"));
-            }
-        }
-        let needs_fresh_metadata = method.mandatory || self.wants_outcome();
-        let mut queues = node.find_queues(host, &message, needs_fresh_metadata, work).await?;
-        if queues.is_none() {
-            node.refresh().await?;
-            queues = node.find_queues(host, &message, needs_fresh_metadata, work).await?;
-        }
-        let mut queues = queues.ok_or_else(|| Failure::no_exchange(&message.exchange))?;
-        if queues.routes.is_empty() && !method.mandatory {
-            queues.routes.extend(node.find_lingering(host, &message)?);
-        }
-        node.prepare_priorities(session, &message, &mut queues.routes).await?;
-        let is_routed = !queues.routes.is_empty();
-        batch.add(node, session, message, queues)?;
-        Ok(is_routed)
+            Answering::Nothing
+        };
+        self.client.route(session, batch, message, answering, work).await
     }
 
     fn decode(&self, method: &basic::Publish, command: &Command) -> Result<Message, Failure> {

@@ -102,7 +102,7 @@ fn to_table(all: &Map<String, Value>) -> Result<FieldTable, Failure> {
     Ok(table)
 }
 
-fn to_value(value: &Value) -> Result<AMQPValue, Failure> {
+pub(crate) fn to_value(value: &Value) -> Result<AMQPValue, Failure> {
     Ok(match value {
         Value::Null => AMQPValue::Void,
         Value::Bool(it) => AMQPValue::Boolean(*it),

@@ -96,6 +96,15 @@ impl Client {
         }
     }
 
+    /// Returns a client for a call of another protocol.
+    pub(crate) fn without_connection(node: Arc<Node>, session: Session, host: String) -> Self {
+        let frame_bytes = limits::FRAME_BYTES_MAX;
+        Self::new(
+            node,
+            Agreement { session, frame_bytes, heartbeat: None, host, peer: Peer::default() },
+        )
+    }
+
     pub(crate) fn session(&self) -> SelfMetered {
         self.login.borrow().clone()
     }

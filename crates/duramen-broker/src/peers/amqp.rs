@@ -1,4 +1,4 @@
-//! Lets the HTTP listener reach the AMQP listener of this node.
+//! Lets the listeners for HTTP and AMQP 1.0 reach the AMQP listener of this node.
 
 use std::fmt;
 use std::sync::{Arc, Weak};
@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use duramen_record::PlainRecord;
 use duramen_topology::Binding;
+use duramen_types::ErrorKind;
 use futures::future::BoxFuture;
 
 use super::Peers;
@@ -21,6 +22,50 @@ pub trait AmqpListener: fmt::Debug + Send + Sync {
 
     /// Answers a request of RabbitMQ's management API with a status and JSON.
     fn manage(self: Arc<Self>, request: ManagementRequest) -> BoxFuture<'static, (u16, Bytes)>;
+
+    /// Routes and stores messages in a virtual host. Returns a result for each.
+    fn publish(
+        self: Arc<Self>,
+        session: Session,
+        host: String,
+        messages: Vec<Addressed>,
+    ) -> BoxFuture<'static, Vec<Publication>>;
+}
+
+/// A message of another protocol for an exchange.
+#[derive(Debug)]
+pub struct Addressed {
+    /// The local name of the exchange.
+    pub exchange: String,
+    /// The routing key.
+    pub routing_key: String,
+    /// The message as its protocol would store it.
+    pub record: PlainRecord,
+    /// Further headers, with their types.
+    pub headers: Vec<(String, serde_json::Value)>,
+    /// Its priority.
+    pub priority: Option<u8>,
+    /// Its time to live.
+    pub ttl_ms: Option<u32>,
+    /// Where a reply should go.
+    pub reply_to: Option<String>,
+}
+
+/// What has become of such a message. A text is the reason of a refusal.
+#[derive(Clone, Debug)]
+pub enum Publication {
+    /// It is in all its queues.
+    Stored,
+    /// It has no queue.
+    Unroutable,
+    /// One of its queues is full.
+    Full,
+    /// Its exchange does not exist.
+    Missing(String),
+    /// The caller lacks a permission.
+    Denied(String),
+    /// It may be in some of its queues.
+    Failed(ErrorKind, String),
 }
 
 /// An admitted HTTP request.

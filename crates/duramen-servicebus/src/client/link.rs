@@ -17,6 +17,7 @@ use crate::entity::path_of;
 use crate::error::{Condition, Failure};
 use crate::format::as_text;
 use crate::limits;
+use crate::rabbit::Address;
 
 /// With this, a sender names its destination. Its address is then the entity of its transactions.
 const DESTINATION: &str = "com.microsoft:transfer-destination-address";
@@ -28,6 +29,8 @@ pub(crate) struct Link {
     pub(crate) their_handle: u32,
     /// The entity or service at our end.
     pub(crate) path: String,
+    /// Set if that is an exchange or a queue of RabbitMQ.
+    pub(crate) rabbit: Option<Address>,
     /// The address at the client's end.
     pub(crate) their_address: Option<String>,
     /// Our `attach`, until it is sent.
@@ -88,6 +91,7 @@ impl Link {
             channel: Arc::clone(channel),
             handle,
             their_handle: theirs.handle.0,
+            rabbit: ours.as_deref().and_then(|it| channel.client.node.rabbit_address(it)),
             path: path_of(&ours.unwrap_or_default()),
             their_address,
             answer: Mutex::new(Some(answer)),

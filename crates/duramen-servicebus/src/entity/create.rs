@@ -148,7 +148,7 @@ pub(crate) async fn at_first_use(
     if queues.known_queue(user, name)?.is_none() {
         check_name(name)?;
         if name.starts_with("queues/") || name.starts_with("exchanges/") {
-            let reason = "the addresses of RabbitMQ are not supported: use the name of a queue";
+            let reason = "the addresses of RabbitMQ are /queues/QUEUE and /exchanges/EXCHANGE/KEY";
             return Err(Condition::NotImplemented.because(reason));
         }
         let mut settings = defaults(name, &path[..name.len()]);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use duramen_broker::Receipt;
 use duramen_env::panics::lock;
 use duramen_env::{Boxed, TaskHandle};
+use duramen_queue::Fate;
 use fe2o3_amqp_types::definitions::Role;
 use fe2o3_amqp_types::messaging::{DeliveryState, TargetArchetype};
 use fe2o3_amqp_types::performatives::{Attach, Disposition, Flow, Transfer};
@@ -13,7 +14,7 @@ use tokio::sync::mpsc;
 
 use super::intake::Assembly;
 use super::receiver::{self, Disposed, Wishes};
-use super::{requests, sender};
+use super::{publisher, requests, sender};
 use crate::client::Verdict;
 use crate::client::channel::{Channel, remaining};
 use crate::client::link::{Leaving, Link};
@@ -55,7 +56,11 @@ impl Inlet {
             }
             (Role::Sender, None) => {
                 let (assembly, intake) = Assembly::new(own, true);
-                (Kind::Incoming(assembly), Box::pin(sender::store(intake)))
+                if link.rabbit.is_some() || link.path.is_empty() {
+                    (Kind::Incoming(assembly), Box::pin(publisher::publish(intake)))
+                } else {
+                    (Kind::Incoming(assembly), Box::pin(sender::store(intake)))
+                }
             }
             (Role::Receiver, Some(service)) => {
                 (Kind::Replies, Box::pin(requests::offer_replies(own, service)))
@@ -108,6 +113,13 @@ impl Inlet {
         state: Option<&DeliveryState>,
     ) {
         let Kind::Messages(sender) = &self.kind else { return };
+        let outcome = match outcome {
+            // No client of RabbitMQ could fetch a deferred message.
+            Verdict::Return(changes, Fate::Defer) if self.link.rabbit.is_some() => {
+                Verdict::Return(changes, Fate::Reject(String::new()))
+            }
+            other => other,
+        };
         let passed = match state {
             Some(DeliveryState::TransactionalState(it)) => self.enlist(id, receipt, outcome, it),
             _ => self.pass_on(sender, id, receipt, outcome, state).await,

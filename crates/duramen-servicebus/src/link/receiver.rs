@@ -17,7 +17,7 @@ use fe2o3_amqp_types::performatives::Attach;
 use serde_amqp::Value;
 use tokio::sync::mpsc;
 
-use super::session;
+use super::{holding, session};
 use crate::client::Verdict;
 use crate::client::link::Link;
 use crate::entity::{Entity, Use};
@@ -77,13 +77,11 @@ pub(super) async fn serve(
     let (client, wishes) = (link.client(), wishes?);
     let user = client.session(&link.path)?;
     user.requests().pay(1).await;
-    let entity = Entity::open(
-        &client.node,
-        &user,
-        &link.path,
-        Use::Receive { sessions: wishes.session.is_some() },
-    )
-    .await?;
+    let purpose = Use::Receive { sessions: wishes.session.is_some() };
+    let entity = match &link.rabbit {
+        Some(address) => Box::pin(holding::open(&link, &user, address)).await?,
+        None => Entity::open(&client.node, &user, &link.path, purpose).await?,
+    };
     let held = match wishes.session {
         Some(filter) => {
             Some(session::accept(&link, entity.name(), filter, wishes.session_wait).await?)
@@ -99,11 +97,15 @@ pub(super) async fn serve(
         client.node.env.random.next_u64() >> 32
     );
     let receiver = Receiver { link: &link, entity, held, worker, deletes: wishes.deletes };
-    let ended = futures::future::try_join(
+    let working = futures::future::try_join(
         Box::pin(receiver.deliver()),
         Box::pin(receiver.settle(&mut disposed)),
-    )
-    .await;
+    );
+    let ended = tokio::select! {
+        biased;
+        ended = working => ended,
+        () = Box::pin(holding::renew(&link, &receiver.entity)), if link.rabbit.is_some() => Ok(((), ())),
+    };
     // After an error, outcomes may still wait.
     disposed.close();
     drop(Box::pin(receiver.settle(&mut disposed)).await);

@@ -1,0 +1,54 @@
+//! Opens a queue of RabbitMQ for a receiver, and keeps its messages until the client settles them.
+
+use duramen_broker::{Operation, Resource, Session};
+use duramen_env::panics::lock;
+use duramen_queue::Outcome;
+use duramen_topology::names;
+use tokio::time::{sleep, timeout};
+
+use crate::client::link::Link;
+use crate::entity::Entity;
+use crate::error::{Condition, Failure};
+use crate::limits;
+use crate::rabbit::Address;
+
+pub(super) async fn open(
+    link: &Link,
+    user: &Session,
+    address: &Address,
+) -> Result<Entity, Failure> {
+    let node = &link.client().node;
+    let queue = address.queue();
+    let queue = queue.ok_or_else(|| Condition::NotAllowed.because("a receiver needs /queues/…"))?;
+    let name = names::full(&link.client().host, queue);
+    user.authorize(Operation::Read, Resource::Queue(&name))?;
+    if node.broker.queues().known_stream(&name)?.is_some() {
+        return Err(Condition::NotImplemented.because("a stream can be read only with AMQP 0-9-1"));
+    }
+    let entity = Entity::find(node, user, &name).await?;
+    if entity.is_exclusive() || entity.policy.has_sessions {
+        let rule = format!("the queue '{queue}' is exclusive, or has sessions");
+        return Err(Condition::NotAllowed.because(rule));
+    }
+    Ok(entity)
+}
+
+/// Extends the leases of the unsettled deliveries. Never returns.
+pub(super) async fn renew(link: &Link, entity: &Entity) {
+    let client = link.client();
+    let channel = link.channel.number;
+    let interval = (entity.policy.lease / 4).min(limits::RENEWAL_MAX);
+    loop {
+        sleep(interval).await;
+        let Ok(user) = client.session(&link.path) else { continue };
+        let extensions: Vec<_> = lock(&client.unsettled)
+            .range((channel, 0)..=(channel, u32::MAX))
+            .filter(|(_, (handle, _))| *handle == link.their_handle)
+            .map(|(_, (_, receipt))| (*receipt, Outcome::Extend(None)))
+            .collect();
+        for part in extensions.chunks(limits::CALL_MESSAGES) {
+            let extending = client.node.broker.queues().settle(&user, entity.name(), part.to_vec());
+            drop(timeout(interval, extending).await);
+        }
+    }
+}

@@ -1,0 +1,107 @@
+"""Tests the addresses of RabbitMQ over AMQP 1.0, against queues and exchanges that pika has declared."""
+
+import time
+from contextlib import closing
+
+import pytest
+from amqp1 import ACCEPTED, DISPOSITION, NULL, TRANSFER, TRUE, Peer, binary, described, mapped, message, section, text, uint
+from conftest import Cluster
+from signing import create_key, run
+from test_amqp import addresses, drain, duramen, ready, sender  # noqa: F401
+from test_amqp_management import api, call  # noqa: F401
+from test_amqp_management import sender as open_channel
+from test_dead_exchange import arrived
+from test_guards import dead_letters_to
+
+# Imported fixtures are the parameters of the tests.
+# ruff: noqa: F811
+RELEASED = b"\x00\x53\x26"
+BODY = section(0x75, binary(b"body"))
+
+
+@pytest.fixture
+def peer(cluster):
+    with closing(Peer(cluster)) as opened:
+        yield opened
+
+
+def to(address):
+    return described(0x73, NULL, NULL, text(address)) + BODY
+
+
+def test_messages_are_routed_and_answered_as_in_rabbitmq(peer, sender, name):
+    queue = f"{name}/Jobs"
+    sender.queue_declare(queue, arguments={"x-max-length": 3, "x-overflow": "reject-publish"})
+    sender.queue_bind(queue, "amq.direct", name)
+    anonymous = peer.attach(None)
+    assert RELEASED in peer.send(anonymous, to(f"/exchanges/amq.direct/{name}.other"))
+    assert b"amqp:not-found" in peer.send(anonymous, to(f"/exchanges/{name}"))
+    assert b"amqp:not-allowed" in peer.send(anonymous, BODY)
+    for address in f"/queues/{name}%2FJobs", f"/exchanges/amq.direct/{name}":
+        assert ACCEPTED in peer.send(peer.attach(address, name=address), BODY)
+    assert ACCEPTED in peer.send(anonymous, to(f"/queues/{name}%2FJobs"))
+    assert b"a queue is full" in peer.send(anonymous, to(f"/queues/{name}%2FJobs"))
+    assert drain(sender, queue) == ["body"] * 3
+
+
+def test_both_versions_see_the_properties(peer, sender, name):
+    sender.queue_declare(name)
+    sender.queue_bind(name, "amq.headers", arguments={"for": name, "size": 7})
+    link = peer.attach("/exchanges/amq.headers")
+    assert RELEASED in peer.send(link, message(**{"for": text(name), "size": uint(8)}))
+    head = described(0x70, TRUE, b"\x50\x09", uint(60_000)) + described(0x73, NULL, NULL, NULL, text("the subject"), text("/queues/back"))
+    for _ in range(2):
+        assert ACCEPTED in peer.send(link, head + section(0x74, mapped({"for": text(name), "size": uint(7)})) + BODY)
+    method, got, body = sender.basic_get(name, auto_ack=True)
+    assert (method.exchange, got.priority, got.expiration, got.reply_to, got.message_id) == ("amq.headers", 9, "60000", "back", None)
+    assert (got.headers["size"], body) == (7, b"body")
+    peer.give_credit(peer.attach(f"/queues/{name}", receives=True, name="in"), 1)
+    transfer = peer.expect(TRANSFER)
+    assert b"the subject" in transfer and b"size\x52\x07" in transfer
+
+
+def test_receiver_keeps_a_message_beyond_its_lease_and_then_dead_letters_it(cluster, peer, sender, name):
+    sender.queue_declare(f"{name}.dead")
+    sender.queue_declare(name, arguments=dead_letters_to(f"{name}.dead"))
+    duramen(cluster, f"queue alter {name} --set lease=3s")
+    sender.basic_publish("", name, "slow")
+    peer.give_credit(peer.attach(f"/queues/{name}", receives=True), 1)
+    assert b"slow" in peer.expect(TRANSFER)
+    end = time.monotonic() + 4
+    while time.monotonic() < end:
+        assert ready(sender, name) == 0
+    peer.put(described(DISPOSITION, TRUE, uint(0), NULL, TRUE, described(0x27, NULL, TRUE)))
+    assert arrived(sender, f"{name}.dead") == ["slow"]
+
+
+def test_addresses_need_the_permissions_of_the_older_protocol(request, tmp_path):
+    secured = Cluster(1, "--secure")
+    request.addfinalizer(secured.stop)
+    for line in "queue create jobs", "user create guest --no-password":
+        run(secured, line)
+    with closing(Peer(secured, create_key(secured, "guest", tmp_path / "key", "")[1])) as guest:
+        anonymous = guest.attach(None)
+        for address in "/queues/jobs", "/exchanges/amq.direct/jobs":
+            assert b"amqp:unauthorized-access" in guest.send(anonymous, to(address))
+        with pytest.raises(ConnectionError, match="unauthorized"):
+            guest.attach("/queues/jobs", receives=True, name="in")
+            guest.expect(TRANSFER)
+        run(secured, "acl add --for guest --allow write --topic jobs")
+        assert ACCEPTED in guest.send(anonymous, to("/queues/jobs"))
+
+
+def test_hostname_selects_the_virtual_host(cluster, api, peer, name):
+    call(api, "PUT", f"vhosts/{name}")
+    channel = open_channel(addresses(cluster)[0], name)
+    channel.queue_declare(name)
+    channel.queue_declare("log", durable=True, arguments={"x-queue-type": "stream"})
+    assert RELEASED in peer.send(peer.attach(f"/queues/{name}"), BODY)
+    with pytest.raises(ConnectionError, match="not-found"):
+        peer.attach(f"/queues/{name}", receives=True, name="in")
+        peer.expect(TRANSFER)
+    with closing(Peer(cluster, hostname=text(f"vhost:{name}"))) as own:
+        assert ACCEPTED in own.send(own.attach(f"/queues/{name}"), BODY)
+        assert drain(channel, name) == ["body"]
+        with pytest.raises(ConnectionError, match="stream"):
+            own.attach("/queues/log", receives=True, name="in")
+            own.expect(TRANSFER)
