@@ -81,7 +81,7 @@ def test_arguments_and_policies_are_the_retention_of_the_topic(cluster, api, sen
     assert retention(cluster, name) == ["7200000", "-1"]
 
 
-def test_existing_topic_keeps_its_retention_and_outlasts_its_stream(cluster, api, sender, name):
+def test_existing_topic_keeps_its_retention_and_outlasts_its_stream(cluster, api, sender, receiver, name):
     duramen(cluster, f"topic create {name}")
     before = retention(cluster, name)
     call(api, "PUT", f"policies/%2F/{name}", policy(name, max_age="1s"))
@@ -91,7 +91,7 @@ def test_existing_topic_keeps_its_retention_and_outlasts_its_stream(cluster, api
     sender.queue_bind(name, "amq.direct", name)
     sender.basic_publish("amq.direct", name, "kept")
     sender.queue_delete(name)
-    assert (exists(sender, name), retention(cluster, name), read(sender, name).until(1)) == (False, before, ["kept"])
+    assert (exists(sender, name), retention(cluster, name), read(receiver, name).until(1)) == (False, before, ["kept"])
     assert name not in str(call(api, "GET", "bindings"))
 
 

@@ -151,6 +151,7 @@ def imported(s):
 
 
 TWO, THREE = {"max_length": 2}, {"max_length": 3}
+INVALID = [{}, {"colour": 1}, {"max_length": -1}, {"max_length": "1"}, {"expires": 0}, {"overflow": "x"}, {"max_age": "1x"}]
 
 CASES = {
     "policy: length": lambda s: kept(s, (TWO, {})),
@@ -191,7 +192,7 @@ CASES = {
     "policy: missing host": lambda s: put(s, TWO, host=s.prefix),
     "policy: invalid pattern": lambda s: put(s, TWO, pattern="("),
     "policy: invalid target": lambda s: put(s, TWO, apply_to="topics"),
-    "policy: invalid values": lambda s: [put(s, it) for it in [{}, {"colour": 1}, {"max_length": -1}, {"max_length": "1"}, {"expires": 0}, {"overflow": "x"}, {"max_age": "1x"}]],
+    "policy: invalid values": lambda s: [put(s, it) for it in INVALID],
     "policy: of an operator, with an exchange": lambda s: put(s, {"dead_letter_exchange": "x"}, kind="operator-policies"),
     "import of an export": imported,
 }

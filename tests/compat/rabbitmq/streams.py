@@ -65,8 +65,8 @@ def bound(s):
 
 def filtered(s, **arguments):
     s.declare(queue_type="stream")
-    for body, headers in [("a", {"x-stream-filter-value": "red"}), ("b", {"x-stream-filter-value": "blue"}), ("c", {}), ("d", {"x-stream-filter-value": "red"})]:
-        s.send(body, headers=headers)
+    for body, value in {"a": "red", "b": "blue", "c": None, "d": "red"}.items():
+        s.send(body, headers={"x-stream-filter-value": value} if value else {})
     s.basic_qos(prefetch_count=10)
     received = s.consume(arguments={"x-stream-offset": "first", "x-stream-filter": "red"} | arguments)
     s.until(lambda: received and received[-1][2] == b"d")
@@ -99,9 +99,9 @@ CASES |= {
     "stream: without acknowledgements": lambda s: (filled(s), s.consume(auto_ack=True)),
     "stream: get": lambda s: (filled(s), s.get()),
     "stream: purge": lambda s: (filled(s), s.queue_purge(s.q)),
-    "stream: retention": lambda s: s.declare(queue_type="stream", max_age="7D", max_length_bytes=10**9, stream_max_segment_size_bytes=10**8, initial_cluster_size=1),
+    "stream: retention": lambda s: s.declare(queue_type="stream", max_age="7D", max_length_bytes=10**9, stream_max_segment_size_bytes=10**8),
     "stream: other retention": lambda s: [s.declare(queue_type="stream", max_age=it) for it in ["7D", "8D"]],
-    "stream: invalid age": lambda s: s.declare(queue_type="stream", max_age="7 days"),
+    "stream: invalid age": lambda s: s.declare(queue_type="stream", max_age="7 days", initial_cluster_size=1),
     "stream: time to live": lambda s: s.declare(queue_type="stream", message_ttl=1),
     "stream: auto-delete": lambda s: s.declare(auto_delete=True, queue_type="stream"),
     "stream: declared as a queue": lambda s: (filled(s), s.declare(queue_type="quorum")),
