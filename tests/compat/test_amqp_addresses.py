@@ -74,6 +74,18 @@ def test_receiver_keeps_a_message_beyond_its_lease_and_then_dead_letters_it(clus
     assert arrived(sender, f"{name}.dead") == ["slow"]
 
 
+def test_lost_connection_counts_against_the_delivery_limit(cluster, sender, name):
+    for queue in f"{name}.dead", f"queues/{name}":
+        sender.queue_declare(queue)
+    sender.queue_declare(name, arguments=dead_letters_to(f"{name}.dead", **{"x-delivery-limit": 1}))
+    sender.basic_publish("", name, "poison")
+    for _ in range(2):
+        with closing(Peer(cluster)) as crashing:
+            crashing.give_credit(crashing.attach(f"/queues/{name}", receives=True), 1)
+            assert b"poison" in crashing.expect(TRANSFER)
+    assert arrived(sender, f"{name}.dead") == ["poison"]
+
+
 def test_addresses_need_the_permissions_of_the_older_protocol(request, tmp_path):
     secured = Cluster(1, "--secure")
     request.addfinalizer(secured.stop)

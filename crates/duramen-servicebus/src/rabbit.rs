@@ -1,5 +1,6 @@
 //! The addresses of RabbitMQ 4, which lead to its exchanges and queues instead of entities.
 
+use duramen_topology::labels::ID;
 use duramen_topology::names::DEFAULT_HOST;
 use percent_encoding::percent_decode_str;
 
@@ -42,8 +43,12 @@ impl Node {
     /// Like [`Address::parse`], but an existing entity keeps its path.
     pub(crate) fn rabbit_address(&self, address: &str) -> Option<Address> {
         let parsed = Address::parse(address)?;
-        let topic = topic_of(&self.name_of(&path_of(address)));
-        let is_entity = self.broker.metadata().read(|state| state.topic(&topic).is_some());
+        let name = self.name_of(&path_of(address));
+        let is_entity = self.broker.metadata().read(|state| {
+            let is_declared =
+                state.queues().get(&name).is_some_and(|it| it.settings.contains_key(ID));
+            state.topic(&topic_of(&name)).is_some() && !is_declared && state.stream(&name).is_none()
+        });
         (!is_entity.unwrap_or(false)).then_some(parsed)
     }
 }

@@ -1,6 +1,6 @@
 //! Opens a queue of RabbitMQ for a receiver, and keeps its messages until the client settles them.
 
-use duramen_broker::{Operation, Resource, Session};
+use duramen_broker::{Operation, Receipt, Resource, Session};
 use duramen_env::panics::lock;
 use duramen_queue::Outcome;
 use duramen_topology::names;
@@ -9,8 +9,8 @@ use tokio::time::{sleep, timeout};
 use crate::client::link::Link;
 use crate::entity::Entity;
 use crate::error::{Condition, Failure};
-use crate::limits;
 use crate::rabbit::Address;
+use crate::{limits, settle};
 
 pub(super) async fn open(
     link: &Link,
@@ -22,7 +22,8 @@ pub(super) async fn open(
     let queue = queue.ok_or_else(|| Condition::NotAllowed.because("a receiver needs /queues/…"))?;
     let name = names::full(&link.client().host, queue);
     user.authorize(Operation::Read, Resource::Queue(&name))?;
-    if node.broker.queues().known_stream(&name)?.is_some() {
+    let queues = node.broker.queues();
+    if queues.known_queue(user, &name)?.is_none() && queues.known_stream(&name)?.is_some() {
         return Err(Condition::NotImplemented.because("a stream can be read only with AMQP 0-9-1"));
     }
     let entity = Entity::find(node, user, &name).await?;
@@ -31,6 +32,15 @@ pub(super) async fn open(
         return Err(Condition::NotAllowed.because(rule));
     }
     Ok(entity)
+}
+
+/// Returns the messages of a receiver that has left, as failures. One of them may have crashed it.
+pub(super) async fn fail(link: &Link, user: &Session, entity: &Entity, receipts: &[Receipt]) {
+    let failure = || Outcome::Retry { delay: None, error: String::new() };
+    for part in receipts.chunks(limits::CALL_MESSAGES) {
+        let outcomes = part.iter().map(|receipt| (*receipt, failure())).collect();
+        settle::all(link.client(), user, entity, outcomes).await;
+    }
 }
 
 /// Extends the leases of the unsettled deliveries. Never returns.

@@ -305,7 +305,11 @@ impl Receiver<'_> {
         // A client of Service Bus can still settle by the lock token.
         if !client.has_sent_token.load(Ordering::Relaxed) {
             let abandoned = std::mem::take(&mut *lock(&self.link.abandoned));
-            self.release(user, &abandoned).await;
+            if self.link.rabbit.is_some() && self.entity.has_delivery_limit() {
+                holding::fail(self.link, user, &self.entity, &abandoned).await;
+            } else {
+                self.release(user, &abandoned).await;
+            }
         }
         client.node.broker.queues().leave(user, name, &self.worker).await;
     }
