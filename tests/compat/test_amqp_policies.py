@@ -2,9 +2,11 @@
 
 import json
 
+import pytest
 from http_api import Api
+from pika import BasicProperties
 from secured import HTTP, password_login, wait_for
-from test_amqp import drain, duramen, receiver, sender  # noqa: F401
+from test_amqp import drain, duramen, fresh, refused, sender  # noqa: F401
 from test_amqp_management import api, call  # noqa: F401
 from test_amqp_management import sender as open_channel
 from test_amqp_sizes import single_node
@@ -45,6 +47,35 @@ def test_queue_of_an_earlier_version_gets_no_delivery_limit(cluster, api, sender
         sender.queue_declare(queue, durable=True, arguments={"x-queue-type": "quorum"})
     assert [call(api, "GET", f"queues/%2F/{it}")["delivery_limit"] for it in [name, f"{name}.new"]] == ["unlimited", 20]
     assert setting(cluster, name, "max.deliveries") == "1000"
+    for priority in 0, 9:
+        sender.basic_publish("", name, str(priority), BasicProperties(priority=priority))
+    assert drain(sender, name) == ["0", "9"]
+    exported = {it["name"]: it["arguments"].get("x-delivery-limit") for it in call(api, "GET", "definitions")["queues"]}
+    assert (exported[name], exported[f"{name}.new"]) == (-1, None)
+    with refused(406, "x-delivery-limit"):
+        fresh(sender).queue_declare(f"{name}.new", durable=True, arguments={"x-queue-type": "quorum", "x-delivery-limit": -1})
+
+
+@pytest.mark.parametrize("chosen", ["ttl=1h", "max.length=1000", "max.deliveries=7", "idle.timeout=1h", "dead.exchange=mine", "dead.letters=keep"])
+def test_policy_spares_what_a_user_has_set(cluster, api, sender, name, chosen):
+    def settings():
+        described = json.loads(duramen(cluster, f"queue describe {name} --json"))["settings"]
+        return {it["name"]: it["value"] for it in described if it["name"] != "used.at"}
+
+    sender.queue_declare(name, durable=True, arguments={"x-queue-type": "quorum"})
+    duramen(cluster, f"queue alter {name} --set {chosen}")
+    before, key = settings(), chosen.partition("=")[0]
+    call(api, "PUT", f"policies/%2F/{name}", policy(name, message_ttl=5000, max_length=5, delivery_limit=2, expires=10**6, dead_letter_exchange="x"))
+    assert settings()[key] == before[key]
+    assert len(call(api, "GET", f"queues/%2F/{name}")["effective_policy_definition"]) == 4
+    call(api, "DELETE", f"policies/%2F/{name}")
+    assert settings() == before
+
+
+def test_import_sets_all_policies_or_none(api, name):
+    policies = [policy(name, max_length=1) | {"name": name, "vhost": host} for host in ["/", "missing"]]
+    assert call(api, "POST", "definitions", {"policies": policies}) == 404
+    assert call(api, "GET", f"policies/%2F/{name}") == 404
 
 
 def test_expired_queue_takes_its_topic_along(cluster, api, sender, name):
@@ -70,8 +101,8 @@ def test_only_the_exchange_of_a_policy_needs_no_permission(node):
     assert arrived(admin, "archive") == ["shop.plain"]
     assert [node.json(f"queue describe shop.{it}")["partitions"][0]["dead"] for it in ["own", "half"]] == [1, 1]
     assert drain(admin, "bank") == []
-    forged = "queue alter shop.plain --set label.amqp.declared.dead-letter-routing-key=bank"
-    assert "only a policy" in node.run(forged, password_login("shop"), code=1)
+    for forged in "dead-letter-routing-key=bank", "expires=100":
+        assert "only a policy" in node.run(f"queue alter shop.plain --set label.amqp.declared.{forged}", password_login("shop"), code=1)
 
 
 def test_restore_has_policies_streams_and_hashes_but_limits_no_other_queue(tmp_path):

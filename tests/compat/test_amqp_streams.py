@@ -95,6 +95,15 @@ def test_existing_topic_keeps_its_retention_and_outlasts_its_stream(cluster, api
     assert name not in str(call(api, "GET", "bindings"))
 
 
+def test_stream_hides_no_queue_from_its_workers(cluster, sender, name):
+    duramen(cluster, f"queue create {name}")
+    with refused(406, "x-queue-type"):
+        declare(fresh(sender), name)
+    duramen(cluster, f"topic alter {name} --config label.amqp.stream={name} --config label.amqp.x-queue-type=stream")
+    sender.basic_publish("", name, "job")
+    assert drain(sender, name) == ["job"]
+
+
 def test_stream_ends_with_its_topic_and_with_its_host(cluster, api, sender, name):
     declare(sender, name)
     sender.queue_bind(name, "amq.direct", name)

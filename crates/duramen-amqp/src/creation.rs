@@ -8,7 +8,7 @@ use duramen_queue::keys::{self, Bury, DeadLetters, Span};
 
 use crate::labels::{
     self, AUTO_DELETE, BURIES, DEAD_EXCHANGE, EXPIRES, Holder, ID, MAX_LENGTH, MAX_LENGTH_BYTES,
-    MAX_PRIORITY, OVERFLOW, OWNER, USED_AT, topic_name,
+    MAX_PRIORITY, OVERFLOW, OWNER, QueueType, TWO_PRIORITIES, USED_AT, topic_name,
 };
 use crate::limits;
 use crate::node::Node;
@@ -61,6 +61,10 @@ impl Node {
         let mut labels = declared.clone();
         if self.has_level_fourteen() {
             labels.extend(policy::change_for(declared, &Definition::new()).set);
+            labels.extend(labels::flags([(
+                TWO_PRIORITIES,
+                QueueType::of(declared) == QueueType::Quorum,
+            )]));
             return labels;
         }
         labels.remove(HAS_DEFAULT_LIMIT);

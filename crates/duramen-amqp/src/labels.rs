@@ -24,9 +24,13 @@ pub(crate) use duramen_broker::labels::amqp::{
     MAX_LENGTH, MAX_LENGTH_BYTES, MESSAGE_TTL, OVERFLOW, OWNER, PREFIX, QUEUE_TYPE, QueueType,
     SINGLE_CONSUMER, USED_AT,
 };
+pub(crate) use duramen_broker::labels::policy::HAS_DEFAULT_LIMIT;
 pub(crate) use duramen_broker::labels::topic_name;
 pub(crate) use duramen_metadata::Holder;
 pub(crate) use duramen_topology::labels::{AUTO_DELETE, DURABLE, ID, MAX_PRIORITY};
+
+/// Of a quorum queue from feature level 14: urgent messages pass the others.
+pub(crate) const TWO_PRIORITIES: &str = "label.amqp.two-priorities";
 
 /// The labels of the arguments that a repeated declaration must not change.
 pub(crate) const ARGUMENTS: [&str; 12] = [
@@ -94,7 +98,7 @@ impl Declared {
 
     /// Whether the queue tells only urgent messages from normal ones.
     fn has_two_priorities(&self) -> bool {
-        self.kind() == QueueType::Quorum && !self.has(MAX_PRIORITY)
+        self.is_set(TWO_PRIORITIES) && !self.has(MAX_PRIORITY)
     }
 
     /// Returns the priority with which the queue delivers a message.

@@ -89,15 +89,12 @@ impl Node {
         Ok(self.find(look).await?.is_some())
     }
 
-    /// Looks for a Duramen queue or a stream in this node's copy of the metadata. A stream hides the
-    /// queue that another protocol has created on its topic.
+    /// Looks for a Duramen queue, or else a stream, in this node's copy of the metadata.
     pub(crate) fn known(&self, name: &str) -> Result<Option<Declared>, Failure> {
-        let queue = self.broker.queues().known_queue(&self.own, name)?.map(Declared);
-        if queue.as_ref().is_some_and(Declared::is_from_amqp) {
-            return Ok(queue);
+        if let Some(queue) = self.broker.queues().known_queue(&self.own, name)? {
+            return Ok(Some(Declared(queue)));
         }
-        let stream = self.broker.queues().known_stream(name)?.map(Declared);
-        Ok(stream.filter(Declared::is_stream).or(queue))
+        Ok(self.broker.queues().known_stream(name)?.map(Declared).filter(Declared::is_stream))
     }
 
     /// Like [`Self::known`], for all. They are ordered by name.

@@ -15,8 +15,9 @@ use crate::deliveries::ready_messages;
 use crate::error::{Code, Failure, ignore_missing};
 use crate::format::short;
 use crate::labels::{
-    self, ARGUMENTS, AUTO_DELETE, DURABLE, Declared, EXCHANGE_PREFIX, MAX_LENGTH, MAX_LENGTH_BYTES,
-    OVERFLOW, QUEUE_TYPE, QueueType, SINGLE_CONSUMER,
+    self, ARGUMENTS, AUTO_DELETE, DELIVERY_LIMIT, DURABLE, Declared, EXCHANGE_PREFIX,
+    HAS_DEFAULT_LIMIT, MAX_LENGTH, MAX_LENGTH_BYTES, OVERFLOW, QUEUE_TYPE, QueueType,
+    SINGLE_CONSUMER,
 };
 use crate::node::client::Client;
 use crate::node::{Node, with_retries};
@@ -158,9 +159,7 @@ impl Client {
         let node = &self.node;
         let queues = node.broker.queues();
         let is_stream = QueueType::of(wanted) == QueueType::Stream;
-        // The topic of another protocol's queue can become a stream.
-        let found =
-            node.known(name)?.filter(|it| !is_stream || it.is_stream() || it.is_from_amqp());
+        let found = node.known(name)?;
         if let Some(queue) = found.as_ref().filter(|it| !queues.is_abandoned(&it.0)) {
             return Ok((queue.clone(), false));
         }
@@ -331,6 +330,11 @@ fn check_equivalent(found: &Declared, wanted: &Settings) -> Result<(), Failure> 
         OVERFLOW if wanted(MAX_LENGTH).or(wanted(MAX_LENGTH_BYTES)).is_none() => false,
         _ => found.declared(key) != wanted(key),
     };
+    let lifts_limit = wanted(QUEUE_TYPE) == Some("quorum") && wanted(HAS_DEFAULT_LIMIT).is_none();
+    if lifts_limit && found.is_set(HAS_DEFAULT_LIMIT) {
+        let limit = wanted(DELIVERY_LIMIT).or(Some("unlimited"));
+        return Err(inequivalent(found.name(), "x-delivery-limit", limit, None));
+    }
     let mut keys = [QUEUE_TYPE, DURABLE, AUTO_DELETE].into_iter().chain(ARGUMENTS);
     let Some(key) = keys.find(|key| differs(key)) else { return Ok(()) };
     Err(inequivalent(

@@ -103,9 +103,10 @@ impl Exchanges {
         match change {
             Change::CreateHost(host) => of_host("create", host).map(drop),
             Change::DeleteHost(host) => of_host("delete", host).map(drop),
-            Change::SetPolicy(new) => {
-                of_host("set a policy of", &new.id.host)?;
-                policies::check_policy(new)
+            Change::SetPolicies(all) => {
+                self.gate
+                    .admit_operator(session, &format!("set {} policies of AMQP", all.len()))?;
+                all.iter().try_for_each(policies::check_policy)
             }
             Change::DeletePolicy(id) => of_host("delete a policy of", &id.host).map(drop),
             Change::Delete { name, .. } => admit(Operation::Delete, name).map(drop),

@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::hashing::Hashed;
 use crate::limits::{
-    HOST_PREFIX_BYTES, ITEM_BYTES, POLICIES_MAX, TOPOLOGY_BYTES_MAX, TOPOLOGY_ITEM_BYTES_MAX,
+    HOST_PREFIX_BYTES, ITEM_BYTES, POLICIES_BYTES_MAX, POLICIES_MAX, TOPOLOGY_BYTES_MAX,
+    TOPOLOGY_ITEM_BYTES_MAX,
 };
 use crate::names;
 use crate::policy::{Policy, PolicyId};
@@ -32,8 +33,8 @@ pub enum Change {
     },
     /// Deletes a virtual host with its exchanges and policies.
     DeleteHost(String),
-    /// Creates or replaces a policy.
-    SetPolicy(Policy),
+    /// Creates or replaces policies at once, because one of them alone could match other queues.
+    SetPolicies(Vec<Policy>),
     /// Deletes a policy.
     DeletePolicy(PolicyId),
 }
@@ -42,22 +43,26 @@ impl Change {
     /// Whether the change only adds something.
     #[must_use]
     pub const fn is_addition(&self) -> bool {
-        matches!(self, Self::CreateHost(_) | Self::Declare(_) | Self::Bind(_) | Self::SetPolicy(_))
+        matches!(
+            self,
+            Self::CreateHost(_) | Self::Declare(_) | Self::Bind(_) | Self::SetPolicies(_)
+        )
     }
 
-    /// Returns the policy that the change sets or deletes.
+    /// Returns the policies that the change sets or deletes.
     #[must_use]
-    pub const fn policy(&self) -> Option<&PolicyId> {
+    pub fn policies(&self) -> Vec<&PolicyId> {
         match self {
-            Self::SetPolicy(Policy { id, .. }) | Self::DeletePolicy(id) => Some(id),
-            _ => None,
+            Self::SetPolicies(all) => all.iter().map(|it| &it.id).collect(),
+            Self::DeletePolicy(id) => vec![id],
+            _ => Vec::new(),
         }
     }
 
     /// Whether nodes below feature level 14 cannot decode the change.
     #[must_use]
     pub const fn needs_level_fourteen(&self) -> bool {
-        self.policy().is_some()
+        matches!(self, Self::SetPolicies(_) | Self::DeletePolicy(_))
             || matches!(self, Self::Declare(Declaration { kind: ExchangeType::Hash(_), .. }))
     }
 }
@@ -222,7 +227,9 @@ pub enum TopologyError {
     #[error("a client has declared another queue in the virtual host: stop it, and try again")]
     HostInUse,
     /// There would be too many policies.
-    #[error("a cluster has at most {POLICIES_MAX} policies")]
+    #[error(
+        "a cluster has at most {POLICIES_MAX} policies, and one call sets {POLICIES_BYTES_MAX} bytes"
+    )]
     TooManyPolicies,
     /// The key of a binding is no weight.
     #[error("the binding key of a consistent-hash exchange must be a number above 0")]

@@ -10,6 +10,9 @@ pub const TOPOLOGY_ITEM_BYTES_MAX: usize = 64 << 10;
 /// Policies of a cluster. Each is compared with every queue of its virtual host.
 pub const POLICIES_MAX: usize = 2_000;
 
+/// Size of the policies that one change sets. They are one entry of the metadata.
+pub const POLICIES_BYTES_MAX: usize = 1 << 20;
+
 /// What an item counts besides its names and arguments.
 pub(crate) const ITEM_BYTES: usize = 128;
 

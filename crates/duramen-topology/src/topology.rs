@@ -7,10 +7,11 @@ use crate::change::{Binding, Change, Declaration, Destination, ExchangeType, Top
 use crate::exchange::{Bindings, Exchange};
 use crate::hashing::weight;
 use crate::limits::{
-    HOST_PREFIX_BYTES, ITEM_BYTES, POLICIES_MAX, TOPOLOGY_BYTES_MAX, TOPOLOGY_ITEM_BYTES_MAX,
+    HOST_PREFIX_BYTES, ITEM_BYTES, POLICIES_BYTES_MAX, POLICIES_MAX, TOPOLOGY_BYTES_MAX,
+    TOPOLOGY_ITEM_BYTES_MAX,
 };
 use crate::names::{self, DEFAULT_HOST};
-use crate::policy::{Policies, PolicyId};
+use crate::policy::{Policies, Policy, PolicyId};
 
 /// All virtual hosts, exchanges, bindings and policies. Both ends of each binding exist.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -67,7 +68,7 @@ impl Topology {
         let exchanges = self.exchanges().map(|it| Change::Declare(it.declaration.clone()));
         let bindings = self.exchanges().flat_map(|it| it.bindings());
         let bindings = bindings.map(|it| Change::Bind(Binding::clone(it)));
-        let policies = self.policies.values().cloned().map(Change::SetPolicy);
+        let policies = self.policies.values().map(|it| Change::SetPolicies(vec![it.clone()]));
         hosts.chain(exchanges).chain(bindings).chain(policies)
     }
 
@@ -105,13 +106,7 @@ impl Topology {
                 }
                 (source.with_key(&new.key).is_some_and(|all| all.contains(new)), new.bytes())
             }
-            Change::SetPolicy(new) => {
-                require(self.has_host(&new.id.host), TopologyError::UnknownHost)?;
-                let old = self.policies.get(&new.id);
-                let has_room = old.is_some() || self.policies.len() < POLICIES_MAX;
-                require(has_room, TopologyError::TooManyPolicies)?;
-                (old.is_some_and(|it| it.bytes() >= new.bytes()), new.bytes())
-            }
+            Change::SetPolicies(all) => return self.check_policies(all),
             Change::Delete { name, id, if_unused: true } => {
                 let is_unused = self.identified(name, *id).is_none_or(|it| it.by_key.is_empty());
                 return require(is_unused, TopologyError::InUse);
@@ -149,10 +144,12 @@ impl Topology {
                     self.delete_policy(id);
                 }
             }
-            Change::SetPolicy(new) => {
-                self.delete_policy(&new.id);
-                self.bytes += new.bytes();
-                Arc::make_mut(&mut self.policies).insert(new.id.clone(), new);
+            Change::SetPolicies(all) => {
+                for new in all {
+                    self.delete_policy(&new.id);
+                    self.bytes += new.bytes();
+                    Arc::make_mut(&mut self.policies).insert(new.id.clone(), new);
+                }
             }
             Change::DeletePolicy(id) => self.delete_policy(&id),
             Change::CreateHost(_) | Change::Delete { .. } | Change::DeleteHost(_) => {}
@@ -162,6 +159,22 @@ impl Topology {
     /// Removes the bindings to a deleted queue.
     pub fn forget(&mut self, queue: &Destination) {
         self.unbind(self.bindings_to(queue).into_iter().flatten().cloned().collect());
+    }
+
+    fn check_policies(&self, all: &[Policy]) -> Result<(), TopologyError> {
+        if !all.iter().all(|it| self.has_host(&it.id.host)) {
+            return Err(TopologyError::UnknownHost);
+        }
+        let added = all.iter().filter(|it| !self.policies.contains_key(&it.id)).count();
+        let bytes: usize = all.iter().map(Policy::bytes).sum();
+        if self.policies.len() + added > POLICIES_MAX || bytes > POLICIES_BYTES_MAX {
+            return Err(TopologyError::TooManyPolicies);
+        }
+        let is_large = all.iter().any(|it| it.bytes() > TOPOLOGY_ITEM_BYTES_MAX);
+        if is_large || self.bytes + bytes > TOPOLOGY_BYTES_MAX {
+            return Err(TopologyError::Full);
+        }
+        Ok(())
     }
 
     fn delete_policy(&mut self, id: &PolicyId) {

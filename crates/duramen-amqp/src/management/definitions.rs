@@ -3,7 +3,7 @@
 use duramen_broker::labels::policy::has_effect;
 use duramen_broker::{Operation, Resource};
 use duramen_topology::names::{self, DEFAULT_HOST};
-use duramen_topology::{Binding, Change, Declaration, Destination, PolicyId, PolicyRole};
+use duramen_topology::{Binding, Change, Declaration, Destination, Policy, PolicyId, PolicyRole};
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -101,7 +101,7 @@ impl Call {
             ("policies", format::list(policies.iter().map(of_policy))),
             ("parameters", format::list(parameters)),
             ("vhosts", format::list(self.hosts()?.into_iter().filter(|_| host.is_none()))),
-            ("queues", format::list(queues.iter().map(format::of_queue))),
+            ("queues", format::list(queues.iter().map(format::of_exported_queue))),
             ("exchanges", format::list(exchanges.iter().map(format::of_exchange))),
             ("bindings", format::list(bindings.iter().map(|it| format::of_binding(it)))),
         ];
@@ -131,7 +131,9 @@ impl Call {
                 self.create_host(&it.name).await?;
             }
         }
-        self.change_policies(&policies).await?;
+        if !policies.is_empty() {
+            self.change_policies(&Change::SetPolicies(policies.clone())).await?;
+        }
         for (kind, objects) in parts {
             let add = |index: usize| async move {
                 let it = &objects[index];
@@ -144,8 +146,7 @@ impl Call {
                 .try_for_each_concurrent(limits::TOPICS_IN_PARALLEL, add)
                 .await?;
         }
-        let imported =
-            |role| policies.iter().filter_map(Change::policy).filter(|id| id.role == role).count();
+        let imported = |role| policies.iter().filter(|it| it.id.role == role).count();
         Ok(Reply::Json(json!({"skipped": {
             "users": all.users.len(),
             "permissions": all.permissions.len() + all.topic_permissions.len(),
@@ -155,8 +156,8 @@ impl Call {
     }
 
     /// Checks the policies of a file, and returns those to set.
-    fn imported_policies(&self, all: Vec<(PolicyId, &Value)>) -> Result<Vec<Change>, Failure> {
-        let mut changes = Vec::new();
+    fn imported_policies(&self, all: Vec<(PolicyId, &Value)>) -> Result<Vec<Policy>, Failure> {
+        let mut policies = Vec::new();
         for (id, json) in all.into_iter().filter(|_| !self.flag("skip_policies")) {
             let mut keys = json["definition"].as_object().into_iter().flat_map(|it| it.keys());
             let is_hint = !keys.any(|key| has_effect(key));
@@ -171,9 +172,9 @@ impl Call {
             let invalid =
                 |error| Code::PreconditionFailed.because(format!("policy '{}': {error}", id.name));
             let body = Body::deserialize(json).map_err(invalid)?;
-            changes.push(Change::SetPolicy(body.to_policy(id)?));
+            policies.push(body.to_policy(id)?);
         }
-        Ok(changes)
+        Ok(policies)
     }
 
     async fn add(&self, host: Option<&str>, kind: Kind, it: &Object) -> Result<(), Failure> {

@@ -13,7 +13,8 @@ use crate::error::{Code, Failure};
 use crate::exchanges::{hash_argument, type_name};
 use crate::format::{as_integer, as_text, decode_table, exact_short, text_value};
 use crate::labels::{
-    self, AUTO_DELETE, DEAD_EXCHANGE, DEAD_ROUTING_KEY, DURABLE, Declared, QUEUE_TYPE,
+    self, AUTO_DELETE, DEAD_EXCHANGE, DEAD_ROUTING_KEY, DELIVERY_LIMIT, DURABLE, Declared,
+    HAS_DEFAULT_LIMIT, QUEUE_TYPE, QueueType,
 };
 
 /// A virtual host, queue, exchange or binding in a request. Each uses some of the fields.
@@ -147,6 +148,16 @@ pub(super) fn of_queue(queue: &Declared) -> Value {
         "auto_delete": queue.is_set(AUTO_DELETE),
         "arguments": arguments.collect::<Value>(),
     })
+}
+
+/// Like [`of_queue`], but an import of it creates a queue with the same delivery limit.
+pub(super) fn of_exported_queue(queue: &Declared) -> Value {
+    let mut value = of_queue(queue);
+    let has_limit = queue.is_set(HAS_DEFAULT_LIMIT) || queue.declared(DELIVERY_LIMIT).is_some();
+    if queue.kind() == QueueType::Quorum && !has_limit {
+        value["arguments"]["x-delivery-limit"] = (-1).into();
+    }
+    value
 }
 
 fn is_durable(queue: &Declared) -> bool {

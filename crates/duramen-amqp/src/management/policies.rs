@@ -1,7 +1,7 @@
 //! The routes of policies.
 
 use duramen_broker::labels::amqp::DELIVERY_LIMIT;
-use duramen_broker::labels::policy::Definition;
+use duramen_broker::labels::policy::{Definition, is_spared};
 use duramen_broker::{Applied, Operation, Resource, check_policy, follows_policies};
 use duramen_topology::{Change, Policy, PolicyId, PolicyRole};
 use serde::Deserialize;
@@ -64,7 +64,7 @@ impl Call {
             ("PUT", found) => {
                 let policy = self.body::<Body>()?.to_policy(id)?;
                 let reply = if found.is_some() { Reply::Done } else { Reply::Created };
-                (Change::SetPolicy(policy), reply)
+                (Change::SetPolicies(vec![policy]), reply)
             }
             ("GET", Some(policy)) => return Ok(Reply::Json(of_policy(&policy))),
             ("DELETE", Some(_)) => (Change::DeletePolicy(id), Reply::Done),
@@ -73,12 +73,12 @@ impl Call {
             }
             _ => return Err(self.unknown()),
         };
-        self.change_policies(&[change]).await.map(|()| reply)
+        self.change_policies(&change).await.map(|()| reply)
     }
 
-    pub(super) async fn change_policies(&self, changes: &[Change]) -> Result<(), Failure> {
+    pub(super) async fn change_policies(&self, change: &Change) -> Result<(), Failure> {
         let queues = self.node.broker.queues();
-        with_retries(|| queues.change_policies(&self.request.session, changes)).await
+        with_retries(|| queues.change_policies(&self.request.session, change)).await
     }
 
     /// Returns none unless the caller may describe the cluster.
@@ -98,10 +98,11 @@ impl Call {
 
     /// Adds the fields that say what the policies make of a queue.
     pub(super) fn add_policies(&self, queue: &Declared, value: &mut Value) {
-        let applied = match self.node.broker.exchanges().policies() {
+        let mut applied = match self.node.broker.exchanges().policies() {
             Ok(all) if follows_policies(&queue.0) => all.of_queue(queue.name(), queue.kind()),
             _ => Applied::default(),
         };
+        applied.definition.retain(|key, _| !is_spared(&queue.0.settings, key));
         if queue.kind() == QueueType::Quorum && self.node.has_level_fourteen() {
             // NServiceBus expects the high limit that it has asked for, which counts as none.
             let asked = applied.definition.get("delivery-limit").and_then(Value::as_u64);

@@ -57,8 +57,8 @@ impl Exchanges {
         self.gate.admit_operator(session, "restore exchanges and bindings")?;
         let changes: Vec<_> = items.iter().map(|item| decode(item)).collect::<Result<_, _>>()?;
         for change in &changes {
-            if let Change::SetPolicy(policy) = change {
-                super::policies::check_policy(policy)?;
+            if let Change::SetPolicies(all) = change {
+                all.iter().try_for_each(super::policies::check_policy)?;
             }
         }
         self.commit_all(&changes).await?.into_iter().try_for_each(|result| match result {

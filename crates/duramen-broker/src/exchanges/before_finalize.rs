@@ -31,7 +31,7 @@ impl Exchanges {
         require(FeatureLevel::SIX)?;
         self.read(|topology| topology.check(change, |_| true))?.map_err(Refusal::from)?;
         match change {
-            Change::SetPolicy(_)
+            Change::SetPolicies(_)
             | Change::DeletePolicy(_)
             | Change::Declare(Declaration { kind: ExchangeType::Hash(_), .. }) => {
                 Ok(require(FeatureLevel::FOURTEEN)?)

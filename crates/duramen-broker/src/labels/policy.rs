@@ -3,7 +3,7 @@
 //! A policy replaces the label of an argument, so the settings follow as they do for a declaration.
 //! The declared value moves to a label with [`DECLARED`].
 
-use duramen_metadata::{Queue, QueueChange, Settings};
+use duramen_metadata::{DeadExchange, Queue, QueueChange, Settings};
 use duramen_queue::keys::{self, DeadLetters};
 use duramen_topology::PolicyRole;
 use duramen_types::label::is_set;
@@ -11,7 +11,8 @@ use serde_json::{Map, Value};
 
 use super::amqp::{
     BURIES, CONSUMER_TIMEOUT, DEAD_EXCHANGE, DEAD_ROUTING_KEY, DELIVERY_LIMIT, DELIVERY_LIMIT_END,
-    EXPIRES, MAX_AGE, MAX_LENGTH, MAX_LENGTH_BYTES, MESSAGE_TTL, OVERFLOW, QueueType, check,
+    EXPIRES, MAX_AGE, MAX_LENGTH, MAX_LENGTH_BYTES, MESSAGE_TTL, OVERFLOW, QueueType,
+    USUAL_DELIVERIES, check, settings_of_arguments,
 };
 use super::is_operator;
 use crate::access::authorize::Caller;
@@ -151,6 +152,48 @@ pub fn declared<'a>(settings: &'a Settings, label: &str) -> Option<&'a str> {
     }
 }
 
+/// Whether the value of a label is not the declared one.
+pub(crate) fn is_given(settings: &Settings, label: &str) -> bool {
+    settings.contains_key(&declared_key(label))
+}
+
+/// Whether a user has chosen a setting that a key of a policy would replace. The queue then keeps it.
+#[must_use]
+pub fn is_spared(settings: &Settings, key: &str) -> bool {
+    if QueueType::of(settings) == QueueType::Stream {
+        return false;
+    }
+    let implied = settings_of_arguments(settings, true);
+    let differs = |name: &str| settings.get(name).is_some_and(|it| implied.get(name) != Some(it));
+    let text = |label: &str| settings.get(label).map(String::as_str);
+    let number = |label: &str| text(label).and_then(|it| it.parse::<u64>().ok());
+    match label_of(key) {
+        Some(MESSAGE_TTL) => differs(keys::TTL.name()),
+        Some(CONSUMER_TIMEOUT) => differs(keys::WORKER_TIMEOUT.name()),
+        Some(MAX_LENGTH | MAX_LENGTH_BYTES | OVERFLOW) => {
+            let names = [keys::MAX_LENGTH.name(), keys::MAX_LENGTH_BYTES.name()];
+            names.into_iter().chain([keys::OVERFLOW.name()]).any(differs)
+        }
+        Some(EXPIRES) => {
+            let usual = number(EXPIRES).map_or_else(|| "none".to_owned(), |it| format!("{it}ms"));
+            keys::IDLE_TIMEOUT.text(settings) != usual
+        }
+        Some(DELIVERY_LIMIT) => {
+            let usual =
+                number(DELIVERY_LIMIT).map_or(USUAL_DELIVERIES.into(), |it| it.saturating_add(1));
+            settings.contains_key(keys::MAX_DELIVERIES.name())
+                && !keys::MAX_DELIVERIES.is(settings, &usual)
+        }
+        Some(DEAD_EXCHANGE | DEAD_ROUTING_KEY) => {
+            let routing_key = text(DEAD_ROUTING_KEY);
+            let usual = text(DEAD_EXCHANGE).map(|exchange| DeadExchange { exchange, routing_key });
+            let keeps = text(keys::DEAD_LETTERS.name()).is_some_and(|it| it.trim() != "drop");
+            DeadExchange::of(settings) != usual || (usual.is_none() && keeps)
+        }
+        _ => false,
+    }
+}
+
 fn declared_key(label: &str) -> String {
     [DECLARED, key_of(label)].concat()
 }
@@ -179,7 +222,7 @@ pub fn change_for(settings: &Settings, definition: &Definition) -> QueueChange {
     let is_stream = QueueType::of(settings) == QueueType::Stream;
     let rules: &[_] = if is_stream { &OF_STREAMS } else { &OF_QUEUES };
     let mut change = QueueChange::default();
-    for &(label, winner) in rules {
+    for &(label, winner) in rules.iter().filter(|it| !is_spared(settings, key_of(it.0))) {
         let value = effective(settings, definition, (label, winner));
         let own = declared(settings, label);
         let moved = (value.as_deref() != own).then(|| own.unwrap_or_default().to_owned());
@@ -219,6 +262,7 @@ fn switch_dead_letters(settings: &Settings, change: &mut QueueChange) {
 /// Whether only a policy decides where the dead letters of a queue go.
 pub(crate) fn routes_dead_letters(settings: &Settings, definition: &Definition) -> bool {
     definition.contains_key(key_of(DEAD_EXCHANGE))
+        && !is_spared(settings, key_of(DEAD_EXCHANGE))
         && declared(settings, DEAD_EXCHANGE).is_none()
         && declared(settings, DEAD_ROUTING_KEY).is_none()
 }
@@ -232,14 +276,16 @@ pub(crate) fn rewrite_dead_exchange(settings: &Settings, change: &mut QueueChang
     }
 }
 
-/// With a forged declaration, a user could redirect dead letters that have another owner.
+/// A node restores a declared value in its own name, so no user may forge one. A declaration itself moves
+/// the delivery limit.
 pub(crate) fn authorize_declared(
     local: &ServingNode,
     caller: &Caller,
     before: &Queue,
     after: &Queue,
 ) -> Result<(), BrokerError> {
-    for key in [DEAD_EXCHANGE, DEAD_ROUTING_KEY].map(declared_key) {
+    let labels = OF_QUEUES.iter().map(|it| it.0).filter(|label| *label != DELIVERY_LIMIT);
+    for key in labels.map(declared_key) {
         if before.settings.get(&key) != after.settings.get(&key) && !is_operator(local, caller) {
             return Err(BrokerError::invalid("label", format!("{key}: only a policy sets this")));
         }

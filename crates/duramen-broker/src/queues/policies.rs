@@ -3,7 +3,7 @@
 //! A call that changes a policy or declares a queue does so before it returns. If its node fails
 //! first, or if two such calls cross, the next sweep of any node does.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use duramen_auth::Proof;
@@ -51,7 +51,7 @@ struct Swept {
 }
 
 impl Queues {
-    /// Sets or deletes the policies of some changes, and applies the result to their virtual hosts.
+    /// Sets or deletes policies, and applies the result to their virtual hosts.
     ///
     /// # Errors
     /// [`BrokerError`]. The policies may be stored nevertheless.
@@ -59,16 +59,12 @@ impl Queues {
     pub async fn change_policies(
         &self,
         session: &Session,
-        changes: &[Change],
+        change: &Change,
     ) -> Result<(), BrokerError> {
-        for change in changes {
-            self.exchanges.change(session, change).await?;
-        }
-        let is_changed = |host: &str| {
-            changes.iter().any(|change| change.policy().is_some_and(|id| id.host == host))
-        };
+        self.exchanges.change(session, change).await?;
+        let hosts: BTreeSet<&str> = change.policies().iter().map(|id| id.host.as_str()).collect();
         let mut queues = followers(&self.gate.local()?.metadata().state());
-        queues.retain(|it| is_changed(&names::host(&it.name)));
+        queues.retain(|it| hosts.contains(&*names::host(&it.name)));
         in_parallel(queues.iter().map(|it| self.apply_policies(it))).await.into_iter().collect()
     }
 
@@ -141,12 +137,13 @@ impl Queues {
         note_definition(local, old, &mut change);
         let new = local.metadata().state().altered_queue(&change)?;
         Policy::parse(&new.name, &new.settings)?;
-        if change.writes(EXPIRES) {
-            let lifetime = new.lifetime();
-            let is_temporary = lifetime.depends_on_use() || lifetime.holder.is_some();
+        let lifetime = new.lifetime();
+        let ends = lifetime.depends_on_use() || lifetime.holder.is_some();
+        // A declared expiry proves no permission to delete the topics.
+        if change.writes(EXPIRES) && (policy::is_given(&new.settings, EXPIRES) || !ends) {
             let topics = own_topics(&local.metadata().state(), old);
             for topic in topics {
-                self.set_temporary(&topic, is_temporary).await?;
+                self.set_temporary(&topic, ends).await?;
             }
         }
         self.change(&new, &QueueEdit::default(), Command::AlterQueue(change)).await.map(drop)

@@ -226,10 +226,10 @@ fn select_topology(
         let mut changes =
             topology::missing(saved, &queues, &existing.topology, is_finished, progress);
         let hosts = existing.hosts_of_others(&queues);
-        for change in
-            changes.extract_if(.., |it| it.policy().is_some_and(|id| hosts.contains(&id.host)))
-        {
-            let name = change.policy().map(|id| id.name.as_str()).unwrap_or_default();
+        let is_risky = |it: &mut Change| it.policies().iter().any(|id| hosts.contains(&id.host));
+        let skipped: Vec<Change> = changes.extract_if(.., is_risky).collect();
+        for id in skipped.iter().flat_map(Change::policies) {
+            let name = &id.name;
             progress.note(&format!(
                 "skipped the AMQP policy {name:?}: its virtual host has other queues"
             ));

@@ -74,7 +74,9 @@ pub(super) fn missing(
             Destination::Queue(name) => queues.contains(name),
             Destination::Exchange(name) => !unrelated.contains(name),
         },
-        Change::SetPolicy(it) => !is_finished && !existing.policies().contains_key(&it.id),
+        Change::SetPolicies(all) => {
+            !is_finished && all.iter().all(|it| !existing.policies().contains_key(&it.id))
+        }
         _ => true,
     };
     let existing: BTreeSet<_> = existing.export().collect();
