@@ -11,6 +11,7 @@ mod busy;
 pub(crate) mod carry;
 mod census;
 mod clients;
+mod commit;
 mod consumers;
 mod copies;
 mod courier;

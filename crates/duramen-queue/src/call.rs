@@ -1,6 +1,7 @@
 //! The calls that a dispatcher answers. Nodes forward them to each other in the format of
 //! `postcard`, so a later version may only append variants.
 
+mod commit;
 mod outcome;
 
 use std::time::Duration;
@@ -16,6 +17,7 @@ use crate::policy::{LEASES, Start};
 use crate::report::{Counted, Explanation, Length, Page, Status, Summary};
 use crate::session_call::{SessionCall, SessionLock, SessionReply, check_state};
 
+pub use commit::{Commit, NewState};
 pub use outcome::{Fate, Outcome, Output, Settled, Settlement};
 
 /// Connects a reply with its call. The caller of the dispatcher chooses it.
@@ -103,6 +105,8 @@ pub enum Call {
     },
     /// Ends dead letters together with their copies. Returns [`Reply::Available`]: whether there was room.
     PassOn(Vec<Passed>),
+    /// Applies all parts of a transaction, or none. Returns [`Reply::Settled`] with one result.
+    Commit(Box<Commit>),
 }
 
 /// The result of a call.
@@ -322,6 +326,7 @@ impl Call {
     pub fn check(&self) -> Result<(), QueueError> {
         match self {
             Self::Session(call) => call.check(),
+            Self::Commit(commit) => commit.check(),
             Self::Discard { offsets, .. } | Self::Recall(offsets, _) => {
                 at_most("offsets", offsets.len(), limits::CALL_MESSAGES_MAX, "items")
             }

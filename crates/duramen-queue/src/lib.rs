@@ -58,8 +58,8 @@ mod tests;
 pub use backup::{ExportSource, ExportedPage, ImportTarget, PageError, PageOutline};
 pub use cache_memory::CacheMemory;
 pub use call::{
-    Call, Carry, Delivery, DeliveryId, Demand, Extras, Fate, Outcome, Output, Passed, Peek, Reply,
-    Series, Settled, Settlement, Standing, Take, Taken, Ticket, WorkerReply,
+    Call, Carry, Commit, Delivery, DeliveryId, Demand, Extras, Fate, NewState, Outcome, Output,
+    Passed, Peek, Reply, Series, Settled, Settlement, Standing, Take, Taken, Ticket, WorkerReply,
 };
 pub use dispatcher::{Decisions, Definitions, Dispatcher};
 pub use error::{DecodeError, QueueError, ReadError};

@@ -24,6 +24,9 @@ pub const BLOCKED_MESSAGES_MAX: usize = 100_000;
 /// Messages that one call takes, settles or shows.
 pub const CALL_MESSAGES_MAX: usize = 10_000;
 
+/// Messages that one transaction settles, as in Service Bus. A round cannot pause between them.
+pub const COMMIT_MESSAGES_MAX: usize = 100;
+
 /// Bytes of messages in one reply, so that it fits the 4 MiB that gRPC clients accept. A larger
 /// message is sent alone.
 pub const REPLY_BYTES_MAX: usize = 3 << 20;

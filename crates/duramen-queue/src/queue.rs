@@ -5,6 +5,7 @@ mod audit;
 mod carry;
 mod claim;
 mod cold;
+mod commit;
 mod dead;
 mod defer;
 mod deliver;
@@ -172,6 +173,10 @@ impl Queue {
                 let results =
                     settlements.into_iter().map(|it| self.messages.settle(round, ticket, it));
                 Reply::Settled(results.collect::<Result<_, _>>()?)
+            }
+            Call::Commit(commit) => {
+                let settled = self.messages.commit(round, ticket, &self.sessions.locks, *commit)?;
+                Reply::Settled(vec![settled])
             }
             Call::Session(call) => {
                 return self.sessions.answer(&mut self.messages, round, ticket, call);

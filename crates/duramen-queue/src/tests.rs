@@ -3,6 +3,7 @@
 mod backup;
 mod bytes;
 mod cold;
+mod commits;
 mod dead;
 mod deferral;
 mod delivery;

@@ -14,7 +14,6 @@ use serde_amqp::Value;
 pub(crate) use self::request::Request;
 use crate::client::Client;
 use crate::client::link::Link;
-use crate::client::transactions::unsupported;
 use crate::entity::{Entity, Use, entity_of, path_of};
 use crate::error::{Condition, Failure};
 use crate::format::{as_integer, as_text, field};
@@ -116,19 +115,24 @@ async fn manage(link: &Link, request: &Request, transaction: Option<&[u8]>) -> A
     user.requests().admit(1).await?;
     let body = request.body.as_ref().map_err(Failure::clone)?;
     let call = Call { link, client, user, path, body };
-    match operation(&request.message) {
-        "update-disposition" => {
-            call.update_disposition(transaction).await?;
-            if let Some(id) = transaction {
-                lock(&client.transactions).count_requests(id, -1)?;
-            }
-            DONE
-        }
-        _ if transaction.is_some() => Err(unsupported()),
+    let operation = operation(&request.message);
+    if let Some(id) = transaction {
+        let answer = match operation {
+            "update-disposition" => call.update_disposition(Some(id)).await,
+            "set-session-state" => call.set_session_state(Some(id)).await,
+            "schedule-message" => call.schedule_at_commit(id).await,
+            _ => Err(Condition::NotImplemented
+                .because(format!("the operation '{operation}' cannot be part of a transaction"))),
+        }?;
+        lock(&client.transactions).count_requests(id, -1)?;
+        return Ok(answer);
+    }
+    match operation {
+        "update-disposition" => call.update_disposition(None).await,
         "renew-lock" => call.renew_locks().await,
         "renew-session-lock" => call.renew_session().await,
         "get-session-state" => call.session_state().await,
-        "set-session-state" => call.set_session_state().await,
+        "set-session-state" => call.set_session_state(None).await,
         "get-message-sessions" => call.list_sessions().await,
         "peek-message" => call.peek().await,
         "receive-by-sequence-number" => call.recall().await,

@@ -1,8 +1,8 @@
 //! Translates the outcomes of deliveries, and passes them to the broker.
 
-use duramen_broker::{Receipt, Session};
+use duramen_broker::{OutputTopic, Receipt, Session};
 use duramen_env::panics::lock;
-use duramen_queue::{Fate, Outcome, Settled};
+use duramen_queue::{Fate, NewState, Outcome, Output, Settled};
 use fe2o3_amqp_types::definitions::Fields;
 use fe2o3_amqp_types::messaging::{Accepted, DeliveryState, Modified, Rejected, Released};
 use serde_amqp::Value;
@@ -92,6 +92,43 @@ pub(crate) async fn all(
         .collect()
 }
 
+/// Applies the outcomes, stores the state and sends the outputs of a transaction: all or none.
+pub(crate) async fn together(
+    client: &Client,
+    user: &Session,
+    entity: &Entity,
+    outcomes: Vec<(Receipt, Verdict)>,
+    state: Option<NewState>,
+    outputs: Vec<Output<OutputTopic>>,
+) -> Result<(), Failure> {
+    outcomes.iter().try_for_each(|(_, it)| check(entity, it))?;
+    let queues = client.node.broker.queues();
+    let call =
+        || queues.commit(user, entity.name(), outcomes.clone(), state.clone(), outputs.clone());
+    let deadline = Instant::now() + limits::PATIENCE;
+    loop {
+        match persist(call).await? {
+            Settled::Accepted => break,
+            Settled::OutboxFull if Instant::now() < deadline => sleep(limits::RETRY_PAUSE).await,
+            Settled::OutboxFull => return Err(outbox_full()),
+            _ => return Err(lock_lost(entity.policy.has_sessions)),
+        }
+    }
+    forget(client, entity, outcomes.iter().map(|(receipt, _)| receipt));
+    Ok(())
+}
+
+fn check(entity: &Entity, outcome: &Verdict) -> Result<(), Failure> {
+    if matches!(outcome, Outcome::Return(_, Fate::Reject(_))) && entity.has_dead_letters() {
+        return Err(Condition::NotAllowed.because("a dead letter cannot be dead-lettered"));
+    }
+    Ok(())
+}
+
+fn outbox_full() -> Failure {
+    Condition::Busy.because("the queue has too many unsent messages")
+}
+
 /// Ends messages before the client gets them. One whose lease was lost may then arrive twice.
 pub(crate) async fn delete(
     client: &Client,
@@ -116,13 +153,8 @@ async fn store(
     entity: &Entity,
     outcomes: &[(Receipt, Verdict)],
 ) -> Vec<Result<Settled, Failure>> {
-    let check = |(_, outcome): &(Receipt, Verdict)| match outcome {
-        Outcome::Return(_, Fate::Reject(_)) if entity.has_dead_letters() => {
-            Err(Condition::NotAllowed.because("a dead letter cannot be dead-lettered"))
-        }
-        _ => Ok(Settled::OutboxFull),
-    };
-    let mut results: Vec<_> = outcomes.iter().map(check).collect();
+    let mut results: Vec<_> =
+        outcomes.iter().map(|(_, it)| check(entity, it).map(|()| Settled::OutboxFull)).collect();
     let deadline = Instant::now() + limits::PATIENCE;
     loop {
         let mut bytes = 0;
@@ -142,11 +174,8 @@ async fn store(
                 places.iter().map(|at| outcomes[*at].clone()).collect(),
             )
         };
-        let answer = if Instant::now() < deadline {
-            persist(call).await
-        } else {
-            Err(Condition::Busy.because("the queue has too many unsent messages"))
-        };
+        let answer =
+            if Instant::now() < deadline { persist(call).await } else { Err(outbox_full()) };
         for (index, at) in places.iter().enumerate() {
             results[*at] = answer.as_ref().map(|all| all[index]).map_err(Failure::clone);
         }
@@ -154,21 +183,29 @@ async fn store(
             sleep(limits::RETRY_PAUSE).await;
         }
     }
-    if entity.policy.has_sessions {
-        let mut sessions = lock(&client.sessions);
-        for (_, held) in sessions
-            .iter_mut()
-            .filter(|((queue, _), it)| queue == entity.name() && !it.open.is_empty())
-        {
-            // After an error, the client may repeat its outcome.
-            for ((receipt, _), _) in outcomes
-                .iter()
-                .zip(&results)
-                .filter(|((_, it), result)| result.is_ok() || *it == Outcome::Release)
-            {
+    // After an error, the client may repeat its outcome.
+    let ended = outcomes
+        .iter()
+        .zip(&results)
+        .filter(|((_, it), result)| result.is_ok() || *it == Outcome::Release);
+    forget(client, entity, ended.map(|((receipt, _), _)| receipt));
+    results
+}
+
+/// Removes deliveries from the sessions that the connection holds.
+fn forget<'a>(
+    client: &Client,
+    entity: &Entity,
+    receipts: impl Iterator<Item = &'a Receipt> + Clone,
+) {
+    if !entity.policy.has_sessions {
+        return;
+    }
+    for ((queue, _), held) in lock(&client.sessions).iter_mut() {
+        if queue == entity.name() && !held.open.is_empty() {
+            for receipt in receipts.clone() {
                 held.open.remove(&receipt.delivery);
             }
         }
     }
-    results
 }

@@ -1,9 +1,13 @@
-//! Transactions. Their work waits in memory, and the commit is one entry of one partition: a
-//! settlement with outputs, or a batch of records.
+//! Transactions. Their work waits in memory, and the commit is one entry of one partition: the
+//! settlements and the state with outputs, or a batch of records.
 
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+
+use duramen_broker::Session;
 use duramen_env::panics::lock;
-use duramen_queue::Outcome;
 use duramen_queue::limits::SETTLE_BYTES_MAX;
+use duramen_queue::{NewState, Outcome};
 use fe2o3_amqp_types::messaging::{Accepted, DeliveryState};
 use fe2o3_amqp_types::transaction::{Declare, Declared, Discharge};
 use tokio::time::Instant;
@@ -32,15 +36,15 @@ pub(crate) async fn control(link: &Link, request: &Message) -> Result<DeliverySt
         undo(work);
         return Ok(DeliveryState::Accepted(Accepted {}));
     }
-    let mut work = work?;
-    let delivery = work.delivery.take();
-    let committed = commit(link, work).await;
-    match delivery {
-        Some(delivery) if committed.is_ok() => delivery.confirm(),
-        Some(delivery) => delivery.give_back(),
-        None => {}
+    let work = work?;
+    if let Err(failure) = commit(link, &work).await {
+        undo(Ok(work));
+        return Err(failure);
     }
-    committed.map(|()| DeliveryState::Accepted(Accepted {}))
+    for delivery in work.deliveries {
+        delivery.confirm();
+    }
+    Ok(DeliveryState::Accepted(Accepted {}))
 }
 
 fn declare(client: &Client, request: &Declare) -> Result<DeliveryState, Failure> {
@@ -60,39 +64,62 @@ fn declare(client: &Client, request: &Declare) -> Result<DeliveryState, Failure>
     Ok(DeliveryState::Declared(Declared { txn_id: id.into() }))
 }
 
-async fn commit(link: &Link, work: Work) -> Result<(), Failure> {
-    let Work { settlement, sends, requests, .. } = work;
-    if requests != 0 {
+async fn commit(link: &Link, work: &Work) -> Result<(), Failure> {
+    if work.requests != 0 {
         return Err(Condition::NotAllowed.because("a request of the transaction has not succeeded"));
     }
     let client = link.client();
+    let source = open_source(client, work).await?;
     let mut routing = work::Work::begin(link).await;
     let mut routed = Routed::default();
-    for (path, payload) in &sends {
+    for (path, payload) in &work.sends {
         let user = client.session(path)?;
-        Router::open(&mut routing, &user, path).await?.route(payload, &mut routed).await?;
+        let mut router = Router::open(&mut routing, &user, entity_of(path)).await?;
+        router.route(payload, &mut routed).await?;
         if routed.bytes > SETTLE_BYTES_MAX {
             return Err(too_large());
         }
     }
-    let Some((path, receipt, mut outcome, _enlisted)) = settlement else {
-        let Some((path, _)) = sends.first() else { return Ok(()) };
+    let Some((user, entity)) = source else {
+        let Some((path, _)) = work.sends.first() else { return Ok(()) };
         routed.check_one_batch()?;
-        return routed
-            .store(routing, &client.session(path)?)
-            .await
-            .into_iter()
-            .try_for_each(|it| it.map(drop));
+        let stored = routed.store(routing, &client.session(path)?).await;
+        return stored.into_iter().try_for_each(|it| it.map(drop));
     };
-    let user = client.session(&path)?;
     let _charge = routing.finish(&user, routed.bytes).await?;
     routed.await_routing(client.node.broker.queues()).await?;
-    match &mut outcome {
-        Outcome::Done { outputs, .. } => *outputs = routed.into_outputs(),
-        _ if sends.is_empty() => {}
-        _ => return Err(unsupported()),
-    }
     user.writes().wait_for_short_debt().await;
-    let entity = Entity::open(&client.node, &user, entity_of(&path), Use::Manage).await?;
-    settle::all(client, &user, &entity, vec![(receipt, outcome)]).await.into_iter().collect()
+
+    let outputs = routed.into_outputs();
+    let outcomes: Vec<_> = work.settlements.iter().map(|it| it.what.clone()).collect();
+    let state = work.state.as_ref().map(|it| {
+        let (lock, state) = it.what.clone();
+        NewState { lock, state, number: client.next_state.fetch_add(1, Ordering::Relaxed) }
+    });
+    // One settlement also works below feature level 14.
+    let single = match (&outcomes[..], &state) {
+        ([(receipt, Outcome::Done { .. })], None) => {
+            (*receipt, Outcome::Done { outputs, reply: None })
+        }
+        ([single], None) if outputs.is_empty() => single.clone(),
+        _ => return settle::together(client, &user, &entity, outcomes, state, outputs).await,
+    };
+    settle::all(client, &user, &entity, vec![single]).await.into_iter().collect()
+}
+
+/// Returns the one entity in which a transaction settles or stores a state, if it does.
+async fn open_source(client: &Client, work: &Work) -> Result<Option<(Session, Entity)>, Failure> {
+    let settled = work.settlements.iter().map(|it| &it.path);
+    let paths: BTreeSet<_> = settled.chain(work.state.as_ref().map(|it| &it.path)).collect();
+    let mut source: Option<(Session, Entity)> = None;
+    // Each link may have its own token.
+    for path in paths {
+        let user = client.session(path)?;
+        let entity = Entity::open(&client.node, &user, entity_of(path), Use::Manage).await?;
+        if source.as_ref().is_some_and(|(_, first)| first.name() != entity.name()) {
+            return Err(unsupported());
+        }
+        source.get_or_insert((user, entity));
+    }
+    Ok(source)
 }

@@ -208,22 +208,34 @@ fn too_many_links_close_the_connection() {
 }
 
 #[test]
-fn transaction_with_two_settlements_changes_nothing() {
-    run(async |_, mut peer: Peer| {
-        let (sender, coordinator) = (peer.sender(QUEUE).await?, peer.coordinator().await?);
-        peer.send(sender, "s", b"one", None).await?;
-        peer.send(sender, "s", b"two", None).await?;
-        let receiver = peer.receiver(QUEUE, None).await?;
-        let (both, id) = (peer.drain(receiver, 2).await?, peer.declare(coordinator).await?);
-        peer.send(sender, "s", b"output", Some(&id)).await?;
-        peer.complete(&both[0], Some(&id)).await?;
-        assert_refused(peer.complete(&both[1], Some(&id)).await, "amqp:not-implemented");
-        assert_refused(peer.commit(coordinator, id).await, "amqp:not-implemented");
-        // Both leases expire in this simulated time.
-        sleep(Duration::from_secs(7)).await;
-        assert_eq!(bodies(&mut peer).await?, ["one", "two"]);
-        Ok(())
-    });
+fn transaction_with_two_settlements_applies_whole_or_not_at_all() {
+    for is_late in [false, true] {
+        run(async move |_, mut peer: Peer| {
+            let (sender, coordinator) = (peer.sender(QUEUE).await?, peer.coordinator().await?);
+            peer.send(sender, "s", b"one", None).await?;
+            peer.send(sender, "s", b"two", None).await?;
+            let receiver = peer.receiver(QUEUE, None).await?;
+            let mut both = peer.drain(receiver, 1).await?;
+            // A lease lasts for 5 s.
+            sleep(Duration::from_secs(4)).await;
+            both.extend(peer.drain(receiver, 1).await?);
+            let id = peer.declare(coordinator).await?;
+            peer.send(sender, "s", b"output", Some(&id)).await?;
+            peer.complete(&both[1], Some(&id)).await?;
+            peer.complete(&both[0], Some(&id)).await?;
+            if is_late {
+                sleep(Duration::from_secs(3)).await;
+                let committed = peer.commit(coordinator, id).await;
+                assert_refused(committed, "com.microsoft:message-lock-lost");
+            } else {
+                peer.commit(coordinator, id).await?;
+            }
+            sleep(Duration::from_secs(7)).await;
+            let expected: &[&str] = if is_late { &["one", "two"] } else { &["output"] };
+            assert_eq!(bodies(&mut peer).await?, expected);
+            Ok(())
+        });
+    }
 }
 
 #[test]

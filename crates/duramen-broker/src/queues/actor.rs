@@ -60,6 +60,7 @@ impl Queues {
             Call::Settle(all) => {
                 all.iter().map(|it| size_of::<Settlement>() + it.outcome.bytes()).sum()
             }
+            Call::Commit(it) => size_of_val(&*it.settlements) + it.bytes(),
             Call::PassOn(all) => all.iter().map(duramen_queue::Passed::bytes).sum(),
             Call::Session(SessionCall::Held(_, SessionAction::SetState(Some(state), _))) => {
                 state.len()

@@ -37,6 +37,7 @@ pub(crate) fn authorize_queue_call(
         Call::Take(_)
         | Call::Watch(_)
         | Call::Settle(_)
+        | Call::Commit(_)
         | Call::Peek(_)
         | Call::Demand(_)
         | Call::DemandWith(..)
@@ -69,6 +70,10 @@ pub(crate) fn authorize_queue_call(
             let topics = settlement.outcome.outputs().iter().map(|output| output.destination.topic);
             local.authorize_topics(caller, Operation::Write, topics)
         }),
+        Call::Commit(commit) => {
+            let topics = commit.outputs.iter().map(|output| output.destination.topic);
+            local.authorize_topics(caller, Operation::Write, topics)
+        }
         Call::Reset { .. } => local.authorize_topic(caller, Operation::Read, "", id.topic),
         Call::Count(selection) if !selection.filter.is_empty() => {
             local.guard.authorize(caller, Operation::Read, queue)

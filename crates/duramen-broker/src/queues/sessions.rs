@@ -57,7 +57,7 @@ impl OpenQueue<'_> {
     }
 
     /// Returns the partition with the session of a key.
-    fn home(&self, key: &[u8]) -> Result<Source, BrokerError> {
+    pub(super) fn home(&self, key: &[u8]) -> Result<Source, BrokerError> {
         let mut sources = self.session_sources()?;
         let count = u32::try_from(sources.len()).unwrap_or(u32::MAX);
         Ok(sources.swap_remove(partition_for_key(key, count).get() as usize))

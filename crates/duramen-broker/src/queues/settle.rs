@@ -113,7 +113,7 @@ impl<'a> Resolver<'a> {
         Ok(self.gate.local()?.metadata().level() >= FeatureLevel::TEN)
     }
 
-    async fn outcome(
+    pub(super) async fn outcome(
         &mut self,
         outcome: Outcome<OutputTopic>,
         source: PartitionId,
@@ -145,7 +145,7 @@ impl<'a> Resolver<'a> {
         })
     }
 
-    async fn outputs(
+    pub(super) async fn outputs(
         &mut self,
         named: Vec<Output<OutputTopic>>,
         source: PartitionId,

@@ -26,18 +26,31 @@ impl Messages {
         ticket: Ticket,
         (id, message): (DeliveryId, Message),
         headers: Vec<(String, Option<Bytes>)>,
+        fate: Fate,
+    ) -> Result<Settled, ReadError> {
+        // The entry gets a copy of the whole record.
+        let needs_record = matches!(message.state, State::Leased { .. }) && !headers.is_empty();
+        if needs_record && !(round.has_budget(Phase::Prepare) && self.can_read(round, id.offset)) {
+            return Ok(Settled::OutboxFull);
+        }
+        self.return_now(round, ticket, (id, message), headers, fate)
+    }
+
+    /// Like [`Self::give_back`]. The caller has checked that the record can be read.
+    pub(super) fn return_now(
+        &mut self,
+        round: &mut Round<'_>,
+        ticket: Ticket,
+        (id, message): (DeliveryId, Message),
+        headers: Vec<(String, Option<Bytes>)>,
         mut fate: Fate,
     ) -> Result<Settled, ReadError> {
         let is_leased = matches!(message.state, State::Leased { .. });
-        if is_leased && !headers.is_empty() {
-            // The entry gets a copy of the whole record.
-            if !round.has_budget(Phase::Prepare) || !self.can_read(round, id.offset) {
-                return Ok(Settled::OutboxFull);
-            }
-            if !self.change_headers(round, id.offset, headers.into_iter().collect())? {
-                fate =
-                    Fate::Reject("the message would be too large with its new headers".to_owned());
-            }
+        if is_leased
+            && !headers.is_empty()
+            && !self.change_headers(round, id.offset, headers.into_iter().collect())?
+        {
+            fate = Fate::Reject("the message would be too large with its new headers".to_owned());
         }
         let outcome = match fate {
             Fate::Retry => Outcome::Retry { delay: None, error: String::new() },

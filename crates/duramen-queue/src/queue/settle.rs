@@ -37,11 +37,8 @@ impl Messages {
         if is_old || id.number == 0 {
             return Ok(Settled::LeaseLost);
         }
-        if let Some(worker) =
-            self.index.leases.get(offset).and_then(|lease| lease.worker.as_deref())
-            && !matches!(outcome, Outcome::Extend(_) | Outcome::Resume(_))
-        {
-            self.roster.settled(WorkerId::of(worker));
+        if !matches!(outcome, Outcome::Extend(_) | Outcome::Resume(_)) {
+            self.credit_worker(offset);
         }
         let is_leased = matches!(message.state, State::Leased { .. });
         let settled = match outcome {
@@ -83,6 +80,13 @@ impl Messages {
         };
         self.continue_series(round, &message);
         Ok(settled)
+    }
+
+    /// Counts a settlement for the worker that has a message.
+    pub(super) fn credit_worker(&mut self, offset: Offset) {
+        if let Some(worker) = self.index.leases.get(offset).and_then(|it| it.worker.as_deref()) {
+            self.roster.settled(WorkerId::of(worker));
+        }
     }
 
     /// Applies the outcome of a message's latest delivery.

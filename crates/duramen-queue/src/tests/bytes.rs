@@ -309,4 +309,10 @@ fn calls_of_level_fourteen_keep_their_bytes() {
         encode(Call::PassOn(vec![Passed { offset: at(3), outputs: Vec::new(), has_route: true }])),
         [27, 1, 3, 0, 1]
     );
+    let lock = SessionLock { name: b"a".to_vec(), token: 7 };
+    let state = Some(NewState { lock, state: Some("s".into()), number: 2 });
+    assert_eq!(
+        encode(Call::Commit(Box::new(Commit { state, ..Commit::default() }))),
+        [28, 0, 1, 1, b'a', 7, 1, 1, b's', 2, 0]
+    );
 }

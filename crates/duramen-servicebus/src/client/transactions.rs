@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Weak;
 
+use bytes::Bytes;
 use duramen_broker::Receipt;
 use duramen_net::Charge;
-use duramen_queue::limits::SETTLE_BYTES_MAX;
+use duramen_queue::SessionLock;
+use duramen_queue::limits::{COMMIT_MESSAGES_MAX, SETTLE_BYTES_MAX};
 use fe2o3_amqp_types::definitions::Role;
 use fe2o3_amqp_types::messaging::DeliveryState;
 use tokio::time::Instant;
@@ -23,15 +25,32 @@ pub(crate) struct Transactions(
     pub(crate) BTreeMap<Vec<u8>, (Instant, Result<Work, Failure>, Share)>,
 );
 
-/// What a commit does. The settlement and each send have the path of their link.
+/// What a commit does. Each send has the path of its link.
 #[derive(Default)]
 pub(crate) struct Work {
-    pub(crate) settlement: Option<(String, Receipt, Verdict, (Charge, Share))>,
+    pub(crate) settlements: Vec<Enlisted<(Receipt, Verdict)>>,
+    pub(crate) state: Option<Enlisted<(SessionLock, Option<Bytes>)>>,
     pub(crate) sends: Vec<(String, Payload)>,
-    /// The delivery of the settlement, if the client waits to hear of its end.
-    pub(crate) delivery: Option<OpenDelivery>,
+    /// The deliveries of the settlements, if the client waits to hear of their end.
+    pub(crate) deliveries: Vec<OpenDelivery>,
     /// The requests that have arrived, but have not succeeded.
     pub(crate) requests: i64,
+}
+
+/// A part of a transaction, with the path of its link and its charge.
+pub(crate) struct Enlisted<T> {
+    pub(crate) what: T,
+    pub(crate) path: String,
+    _charge: (Charge, Share),
+}
+
+impl<T> Enlisted<T> {
+    fn new(client: &Client, path: &str, bytes: usize, what: T) -> Result<Self, Failure> {
+        let charge = client.enlisted.charge(bytes).ok_or_else(Failure::no_memory)?;
+        // The account does not count a small part.
+        let rest = client.node.charge(limits::ENTRY_BYTES + path.len() + bytes - charge.bytes())?;
+        Ok(Self { what, path: path.to_owned(), _charge: (charge, rest) })
+    }
 }
 
 /// A delivery whose outcome belongs to a transaction. A client forgets a settled delivery, so it stays
@@ -60,13 +79,14 @@ impl OpenDelivery {
 
 pub(crate) fn unsupported() -> Failure {
     Condition::NotImplemented.because(
-        "a transaction can settle one message, complete one and send others, or send to one entity",
+        "a transaction can settle messages and store one state in one entity, and send anywhere; \
+         if it only sends, all messages must go to one partition",
     )
 }
 
 pub(crate) fn too_large() -> Failure {
     Condition::Limit.because(format!(
-        "a transaction may have {} sends and {SETTLE_BYTES_MAX} bytes",
+        "a transaction may have {} sends, {COMMIT_MESSAGES_MAX} settlements and {SETTLE_BYTES_MAX} bytes",
         limits::TRANSACTION_SENDS_MAX
     ))
 }
@@ -103,19 +123,38 @@ impl Transactions {
         outcome: Verdict,
     ) -> Result<(), Failure> {
         self.change(id, |work| {
-            let charge = client.enlisted.charge(outcome.bytes()).ok_or_else(Failure::no_memory)?;
-            // The account does not count a small settlement.
-            let rest = client.node.charge(path.len() + outcome.bytes() - charge.bytes())?;
-            match work.settlement.replace((path.to_owned(), receipt, outcome, (charge, rest))) {
-                Some((_, earlier, ..)) if earlier != receipt => Err(unsupported()),
-                _ => Ok(()),
+            // A later outcome of the same delivery replaces the earlier one.
+            work.settlements.retain(|it| it.what.0 != receipt);
+            if work.settlements.len() >= COMMIT_MESSAGES_MAX {
+                return Err(too_large());
             }
+            let bytes = outcome.bytes();
+            work.settlements.push(Enlisted::new(client, path, bytes, (receipt, outcome))?);
+            Ok(())
+        })
+    }
+
+    pub(crate) fn set_state(
+        &mut self,
+        client: &Client,
+        id: &[u8],
+        path: &str,
+        (lock, state): (SessionLock, Option<Bytes>),
+    ) -> Result<(), Failure> {
+        self.change(id, |work| {
+            let is_other = |it: &Enlisted<(SessionLock, _)>| it.what.0 != lock;
+            if work.state.as_ref().is_some_and(is_other) {
+                return Err(unsupported());
+            }
+            let bytes = lock.name.len() + state.as_ref().map_or(0, Bytes::len);
+            work.state = Some(Enlisted::new(client, path, bytes, (lock, state))?);
+            Ok(())
         })
     }
 
     pub(crate) fn keep_open(&mut self, id: &[u8], delivery: OpenDelivery) {
         if let Some((_, Ok(work), _)) = self.0.get_mut(id) {
-            work.delivery = Some(delivery);
+            work.deliveries.push(delivery);
         }
     }
 
@@ -153,7 +192,7 @@ impl Transactions {
 
 /// Ends the work of a transaction without a commit.
 pub(crate) fn undo(work: Result<Work, Failure>) {
-    if let Ok(Work { delivery: Some(delivery), .. }) = work {
+    for delivery in work.into_iter().flat_map(|it| it.deliveries) {
         delivery.give_back();
     }
 }

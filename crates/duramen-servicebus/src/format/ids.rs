@@ -12,7 +12,8 @@ use duramen_types::Offset;
 const OFFSETS: u64 = (1 << 48) - 1;
 const THREE_BYTES: u32 = (1 << 24) - 1;
 
-/// The number of a scheduled message that became several records, or one in another topic.
+/// The number of a scheduled message of a transaction, or of one that became several records or went to
+/// another topic.
 pub(crate) const SCATTERED: i64 = 0x7fff << 48;
 
 /// Is added to the place of a scheduled message in a queue that also forwarded below feature level 14.

@@ -139,15 +139,19 @@ impl Call<'_> {
         )])))
     }
 
-    pub(super) async fn set_session_state(&self) -> Answer {
+    pub(super) async fn set_session_state(&self, transaction: Option<&[u8]>) -> Answer {
         let entity = self.entity().await?;
         let state = match field(self.body, "session-state") {
             None => None,
             Some(Value::Binary(it)) => Some(bytes::Bytes::copy_from_slice(it)),
             Some(_) => return Err(invalid("session-state")),
         };
-        let lock = self.held(&entity)?;
-        let session = self.queues().held(&self.user, entity.name(), &lock);
+        let held = self.held(&entity)?;
+        if let Some(id) = transaction {
+            lock(&self.client.transactions).set_state(self.client, id, self.path, (held, state))?;
+            return DONE;
+        }
+        let session = self.queues().held(&self.user, entity.name(), &held);
         let number = self.client.next_state.fetch_add(1, Ordering::Relaxed);
         persist(|| session.set_state(state.clone(), number)).await?;
         DONE

@@ -1,24 +1,47 @@
 //! Schedules messages, and cancels them by their sequence numbers.
 
 use duramen_broker::MessageId;
+use duramen_env::panics::lock;
+use duramen_net::charged;
 use duramen_types::PartitionId;
 use serde_amqp::Value;
 use serde_amqp::primitives::Array;
 
 use super::{Answer, Call, DONE};
 use crate::entity::entity_of;
-use crate::error::{Condition, persist};
+use crate::error::{Condition, Failure, persist};
 use crate::format::{as_integer, field, ids, map};
+use crate::limits;
 use crate::message::Payload;
 use crate::routing::{Routed, Router, Targets};
 use crate::work::Work;
 
 impl Call<'_> {
-    pub(super) async fn schedule(&self) -> Answer {
-        let payloads = self.list("messages", |it| match field(it, "message")? {
+    fn payloads(&self) -> Result<Vec<Payload>, Failure> {
+        self.list("messages", |it| match field(it, "message")? {
             Value::Binary(bytes) => Some(Payload { format: 0, bytes: bytes.to_vec().into() }),
             _ => None,
-        })?;
+        })
+    }
+
+    /// Adds the messages to a transaction. They have no offsets yet, so their numbers name none.
+    pub(super) async fn schedule_at_commit(&self, transaction: &[u8]) -> Answer {
+        Targets::new(&self.client.node, &self.user).check(entity_of(self.path)).await?;
+        let mut numbers = Vec::new();
+        for Payload { format, bytes } in self.payloads()? {
+            let mut charge = self.client.enlisted.empty();
+            if !charge.resize(limits::ENTRY_BYTES + bytes.len()) {
+                return Err(Failure::no_memory());
+            }
+            let payload = Payload { format, bytes: charged(bytes, charge) };
+            lock(&self.client.transactions).send(transaction, self.path, Ok(payload))?;
+            numbers.push(Value::Long(ids::SCATTERED));
+        }
+        Ok(Some(map([("sequence-numbers", Value::Array(Array(numbers)))])))
+    }
+
+    pub(super) async fn schedule(&self) -> Answer {
+        let payloads = self.payloads()?;
         let path = entity_of(self.path);
 
         let mut work = Work::begin(self.link).await;
@@ -65,7 +88,8 @@ impl Call<'_> {
             }
             answer = Err(match number {
                 ids::SCATTERED => Condition::NotImplemented.because(
-                    "a message that a subscription has copied or forwarded cannot be cancelled",
+                    "a message that a transaction has scheduled, or that a subscription has copied \
+                     or forwarded, cannot be cancelled",
                 ),
                 _ => Condition::MessageNotFound.because(format!(
                     "the message {number} is not scheduled: it may be active or cancelled"
