@@ -2,6 +2,7 @@
 
 mod faults;
 mod processes;
+mod relay;
 mod report;
 mod supervisor;
 
@@ -15,7 +16,7 @@ use duramen_command::error::CliError;
 use duramen_command::limits::DEV_PORT;
 use duramen_command::output;
 use duramen_command::signals::Signals;
-use duramen_env::Env;
+use duramen_env::{Env, TaskHandle};
 use duramen_server::TierArgs;
 use duramen_server::faults::{EXAMPLE, Occurrence, Plan, Target};
 use duramen_types::plural;
@@ -120,6 +121,9 @@ pub(crate) async fn run(args: DevArgs, mut context: Context) -> Result<(), CliEr
     if args.secure {
         plan.make_secure(&mut context, home.path())?;
     }
+    // The emulator's clients use no TLS.
+    let is_emulator = args.port == DEV_PORT && !args.secure;
+    let relay = if is_emulator { relay_administration(&context.env, &plan).await } else { None };
     let log = if context.verbose > 0 { LogTo::Pipe } else { LogTo::File };
     let mut dev = Dev {
         supervisor: Supervisor::new(args.nodes),
@@ -127,6 +131,7 @@ pub(crate) async fn run(args: DevArgs, mut context: Context) -> Result<(), CliEr
             json: context.json,
             is_kept: args.dir.is_some(),
             scheme: if args.secure { "https" } else { "http" },
+            servicebus_admin: relay.as_ref().map(|_| limits::EMULATOR_ADMIN_ADDRESS),
         },
         processes: Processes::new(&context.env, &plan, log),
         context: context.clone(),
@@ -208,6 +213,13 @@ async fn check_ports(env: &Env, node: &NodePlan) -> Result<(), CliError> {
         })?;
     }
     Ok(())
+}
+
+/// Offers the first node's administration of Service Bus at the emulator's port, if that is free.
+async fn relay_administration(env: &Env, plan: &ClusterPlan) -> Option<TaskHandle<()>> {
+    let [_, _, amqp, _] = &plan.nodes.first()?.protocols;
+    let listener = env.net.listen(limits::EMULATOR_ADMIN_ADDRESS).await.ok()?;
+    Some(relay::start(env, listener, amqp.clone()))
 }
 
 /// Reads the plan of faults, if any.

@@ -11,6 +11,12 @@ pub(crate) const PROTOCOL_PORT_STEPS: [u16; 4] = [4, 5, 6, 7];
 /// The ports at which these clients expect a local server or an emulator.
 pub(crate) const PROTOCOL_PORTS: [u16; 4] = [8085, 9324, 5672, 10001];
 
+/// Where clients administer Microsoft's emulator of Service Bus, whatever their connection string says.
+pub(crate) const EMULATOR_ADMIN_ADDRESS: &str = "127.0.0.1:5300";
+
+/// Connections at that address. Each takes two files, and further ones wait.
+pub(crate) const RELAYED_MAX: usize = 256;
+
 /// Maximum number of nodes in a local cluster.
 pub(crate) const DEV_NODES_MAX: u64 = 9;
 

@@ -23,6 +23,8 @@ pub(super) struct Reporter {
     pub(super) is_kept: bool,
     /// `http` or `https`.
     pub(super) scheme: &'static str,
+    /// The second address for the administration of Service Bus.
+    pub(super) servicebus_admin: Option<&'static str>,
 }
 
 impl Reporter {
@@ -156,6 +158,9 @@ impl Reporter {
         }
         for node in plan.nodes.iter().take(1) {
             line(&format!("Azure Service Bus clients: {}", self.service_bus(node)));
+        }
+        if let Some(address) = self.servicebus_admin {
+            line(&format!("Azure Service Bus administration, also at: http://{address}"));
         }
         if let (Some(files), Some(node)) = (&plan.secure, plan.nodes.first()) {
             line(&format!("\n{}", files.examples(node)));
