@@ -36,9 +36,9 @@ class Login:
         self.endpoint = parse_connection_string(cluster.nodes[1]["servicebus"]).endpoint.rstrip("/")
         self.admin = admin_client(f"Endpoint={self.endpoint};SharedAccessKeyName={id};SharedAccessKey={key}", connection_verify=self.ca, retry_total=0)
 
-    def connect(self, credential=None):
+    def connect(self, credential=None, transport_type=TransportType.Amqp):
         # With TLS, the client takes a port only from a custom endpoint.
-        route = {"custom_endpoint_address": self.endpoint, "transport_type": TransportType.Amqp, "connection_verify": self.ca}
+        route = {"custom_endpoint_address": self.endpoint, "transport_type": transport_type, "connection_verify": self.ca}
         return ServiceBusClient(self.endpoint, credential or AzureNamedKeyCredential(self.id, self.key), retry_total=0, try_timeout=30, **route)
 
     def connect_with_token(self, entity, seconds=3600):

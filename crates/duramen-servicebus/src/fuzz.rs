@@ -15,6 +15,7 @@ use crate::login::Signature;
 use crate::message::{Body, Message, Payload};
 use crate::rules::evaluate::Fixed;
 use crate::rules::{Evaluation, Rules};
+use crate::websocket::{Wish, wish_of};
 
 /// A value of one byte takes two hundred in a map, which a message and its record both have.
 const VALUES: MemoryLimit = MemoryLimit { base: 1 << 20, per_byte: 1_024 };
@@ -48,6 +49,13 @@ pub const DECODERS: &[Decoder] = &[
         seeds: || vec![RULE.into()],
         seal: None,
         memory: MemoryLimit { base: 16 << 20, ..VALUES },
+    },
+    Decoder {
+        name: "servicebus-websocket",
+        run: |bytes| verdict(matches!(wish_of(bytes), Some(Wish::WebSocket(_)))),
+        seeds: || vec![UPGRADE.into()],
+        seal: None,
+        memory: MemoryLimit::MESSAGES,
     },
     Decoder {
         name: "servicebus-xml",
@@ -175,6 +183,9 @@ fn rule(bytes: &[u8]) -> Verdict {
         rules.filters.iter().chain(&rules.actions).find(|it| it.matches(&message, &mut evaluation));
     verdict(rule.map(|it| it.copy(&message, &mut evaluation)).is_some())
 }
+
+const UPGRADE: &str = "GET https://h/%24servicebus/websocket/?a=1 HTTP/1.1\r\nHost: h\r\n\
+                       Origin: https://h\r\nSec-WebSocket-Protocol: chat, amqp\r\n\r\n";
 
 const XML: &str = r#"<entry><content><QueueDescription><LockDuration>PT1M0.5S</LockDuration><UserMetadata>&lt;&#65;</UserMetadata><Filter i:type="CorrelationFilter"><Properties><KeyValueOfstringanyType><Key>k</Key><Value i:type="x:int">1</Value></KeyValueOfstringanyType></Properties></Filter></QueueDescription></content></entry>"#;
 

@@ -5,7 +5,7 @@
 //!
 //! Each layer imports only from itself and from those below it:
 //!
-//! - `serve` passes a connection to `connection`, or to `admin` if it speaks HTTP.
+//! - `serve` passes a connection to `connection`, also through `websocket`, or to `admin` if it speaks HTTP.
 //! - `link`, `management`, `transaction`, `settle` and `routing` execute what clients ask for.
 //! - `client` has the state of a connection, with its channels, links and open transactions.
 //! - `entity` maps entities to queues and topics, and `language` gives the broker their rules.
@@ -38,6 +38,7 @@ mod serve;
 mod settle;
 mod shown;
 mod transaction;
+mod websocket;
 mod work;
 
 pub use language::rule_language;

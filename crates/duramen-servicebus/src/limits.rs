@@ -8,6 +8,18 @@ pub(crate) const FRAME_BYTES_MAX: u32 = 64 << 10;
 /// The smallest limit on frames that AMQP lets a client ask for.
 pub(crate) const FRAME_BYTES_MIN: u32 = 512;
 
+/// Size of a message of a WebSocket. Clients put at most a few frames into one.
+pub(crate) const WEBSOCKET_MESSAGE_BYTES_MAX: usize = 4 * FRAME_BYTES_MAX as usize;
+
+/// Bytes between a WebSocket and its connection, in each direction.
+pub(crate) const WEBSOCKET_PIPE_BYTES: usize = 16 << 10;
+
+/// Size of the request for a WebSocket. It has no token, and is parsed again after each read.
+pub(crate) const UPGRADE_BYTES_MAX: usize = 4 << 10;
+
+/// Headers of that request. Clients send fewer than ten.
+pub(crate) const UPGRADE_HEADERS_MAX: usize = 64;
+
 /// Size of a message or a batch, as in Azure's premium tier by default.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 1 << 20;
 
