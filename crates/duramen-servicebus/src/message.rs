@@ -92,7 +92,7 @@ pub(crate) enum Body {
     Data(Bytes),
     /// The content of a value that is a string.
     Text(Bytes),
-    /// All other bodies and the footer, as they were sent.
+    /// All other bodies and the footer, as they were sent. It is empty if the message has no body.
     Sections(Bytes),
 }
 
@@ -117,7 +117,7 @@ impl Body {
                 return Ok(only);
             }
         }
-        Ok(if all.is_empty() { Self::default() } else { Self::Sections(all) })
+        Ok(Self::Sections(all))
     }
 
     /// Returns the encoded value in the body of a request.

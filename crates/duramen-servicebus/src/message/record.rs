@@ -285,4 +285,14 @@ mod tests {
         );
         assert_eq!(Message::from_record(&record).encode(), message.encode());
     }
+
+    #[test]
+    fn missing_body_differs_from_an_empty_one() {
+        for body in [Body::Sections(Bytes::new()), Body::Data(Bytes::new())] {
+            let sent = Message { body, ..Message::default() }.encode();
+            let parsed = Message::parse(sent.clone().into(), &mut Budget::new(VALUES_MAX)).unwrap();
+            let record = parsed.to_record(Timestamp::EPOCH, None, false);
+            assert_eq!(Message::from_record(&record).encode(), sent);
+        }
+    }
 }
