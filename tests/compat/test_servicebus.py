@@ -218,7 +218,11 @@ def test_deferred_message_is_received_only_by_its_number(client, receiver, name)
     assert texts(receive(receiver)) == ["next"]
     assert peek(receiver)[0].state == ServiceBusMessageState.DEFERRED
     (message,) = receiver.receive_deferred_messages(1)
-    assert str(message) == "deferred"
+    assert (str(message), message.delivery_count) == ("deferred", 1)
+    receiver.defer_message(message)
+    assert peek(receiver)[0].delivery_count == 2
+    (message,) = receiver.receive_deferred_messages(1)
+    assert message.delivery_count == 2
     receiver.complete_message(message)
     with pytest.raises(errors.MessageNotFoundError):
         receiver.receive_deferred_messages(1)

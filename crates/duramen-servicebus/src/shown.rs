@@ -61,10 +61,12 @@ impl Shown {
                 shown.0.annotate("x-opt-sequence-number", number);
             }
         }
-        if peeked.is_deferred() { shown.deferred(None) } else { shown }
+        if peeked.is_deferred() { shown.deferred(peeked.deliveries, None) } else { shown }
     }
 
-    pub(crate) fn deferred(mut self, token: Option<Value>) -> Self {
+    /// A deferral is no failure, but Service Bus counts the delivery before it.
+    pub(crate) fn deferred(mut self, deliveries: u32, token: Option<Value>) -> Self {
+        self.0.header.delivery_count = deliveries;
         self.0.annotate(STATE, DEFERRED);
         self.locked(token)
     }

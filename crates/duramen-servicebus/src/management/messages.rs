@@ -113,7 +113,7 @@ impl Call<'_> {
         for (delivery, receipt) in received.taken.deliveries.iter().zip(&receipts) {
             let token = Value::Uuid(ids::token(place, receipt).into());
             let message = Shown::delivered(&entity, &received, delivery, locked_at)
-                .deferred(locked_at.map(|_| token.clone()))
+                .deferred(delivery.id.number.saturating_sub(1), locked_at.map(|_| token.clone()))
                 .encode(&mut work);
             messages.push(map([("message", Value::Binary(message.into())), ("lock-token", token)]));
             work = self.client.node.pay_slices(&self.user, work).await;
