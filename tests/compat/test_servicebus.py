@@ -228,6 +228,15 @@ def test_deferred_message_is_received_only_by_its_number(client, receiver, name)
         receiver.receive_deferred_messages(1)
 
 
+def test_message_without_a_session_id_dies_in_a_subscription_with_sessions(client, admin, name):
+    admin.create_topic(name)
+    admin.create_subscription(name, "ordered", requires_session=True)
+    send(client, name, "lonely")
+    assert admin.get_subscription_runtime_properties(name, "ordered").active_message_count == 0
+    (dead,) = receive(client.get_subscription_receiver(name, "ordered", sub_queue=DEAD))
+    assert dead.dead_letter_reason == "Session id is null."
+
+
 def test_each_subscription_gets_a_message_or_forwards_it(client, admin, name):
     admin.create_queue(f"{name}-end")
     admin.create_queue(f"{name}-hop", forward_to=f"{name}-end")

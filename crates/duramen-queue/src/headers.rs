@@ -29,6 +29,8 @@ pub const DEAD_SOURCE: &str = "dead-source";
 pub const DEAD_CAUSE: &str = "dead-cause";
 /// In the copy of a dead letter: the last error that a worker reported.
 pub const DEAD_ERROR: &str = "dead-error";
+/// The start of that error if a queue with sessions cannot use the key of the record.
+pub const NEEDS_KEY: &str = "a session needs a key";
 
 /// How often a message was forwarded, or passed on as a dead letter that queues cannot take.
 pub const HOPS: &str = "duramen-hops";

@@ -132,6 +132,10 @@ fn explain_death(message: &mut Message, record: &PlainRecord, cause: &str) {
             ("MaxDeliveryCountExceeded", "the message reached its limit of deliveries")
         }
         ("expired", _) => ("TTLExpiredException", "the message's time to live ended"),
+        ("rejected", error) if record.key.is_none() && error.starts_with(headers::NEEDS_KEY) => (
+            "Session id is null.",
+            "the entity requires sessions, but the message has no id of one",
+        ),
         ("rejected", error) if is_explained || error.is_empty() => return,
         other => other,
     };

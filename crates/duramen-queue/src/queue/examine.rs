@@ -59,6 +59,7 @@ impl Messages {
             limits::SURVEYED_MESSAGES
         };
         self.examine(round, |it, _| it.index.in_line() < most)?;
+        self.find_keys(round)?;
         Ok(())
     }
 

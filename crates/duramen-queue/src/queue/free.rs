@@ -12,9 +12,9 @@ use super::locks::Locks;
 use super::messages::Messages;
 use crate::error::ReadError;
 use crate::format::Message;
-use crate::limits;
 use crate::records::Found;
 use crate::round::{Phase, Round};
+use crate::{headers, limits};
 
 /// The first message of a session that nobody holds.
 pub(super) struct Free {
@@ -111,7 +111,8 @@ impl Messages {
                  partitioner=murmur2_random"
             ),
             None => format!(
-                "a session needs a key, which is missing or has more than {} bytes",
+                "{}, which is missing or has more than {} bytes",
+                headers::NEEDS_KEY,
                 limits::SESSION_NAME_BYTES_MAX
             ),
         }
