@@ -10,7 +10,7 @@ from azure.core.exceptions import HttpResponseError, ResourceExistsError, Resour
 from azure.servicebus import ServiceBusClient, ServiceBusMessage
 from azure.servicebus.management import AuthorizationRule, CorrelationRuleFilter, FalseRuleFilter, SqlRuleAction, SqlRuleFilter
 from conftest import Cluster
-from servicebus_helpers import admin_client, peek
+from servicebus_helpers import admin_client, peek, receive, send, subscribe, texts
 
 
 @pytest.fixture(scope="module")
@@ -66,7 +66,7 @@ def test_queue_is_created_updated_and_deleted(admin):
         ({"user_metadata": "x" * 1025}, "UserMetadata"),
         ({"user_metadata": "x" * 65536}, "65536 bytes"),
         ({"forward_to": "nowhere"}, "nowhere"),
-        ({"requires_duplicate_detection": True, "duplicate_detection_history_time_window": timedelta(hours=2)}, "PT1H"),
+        ({"requires_duplicate_detection": True, "duplicate_detection_history_time_window": timedelta(days=8)}, "PT168H"),
     ],
 )
 def test_rejected_property_is_named(admin, given, cause):
@@ -130,6 +130,14 @@ def test_target_of_dead_letters_is_deleted_only_after_its_source(admin):
         admin.delete_queue("failures")
     admin.delete_queue("failing")
     admin.delete_queue("failures")
+
+
+def test_duplicate_window_may_last_a_week(admin, bus):
+    week = timedelta(days=7)
+    admin.create_queue("weekly", requires_duplicate_detection=True, duplicate_detection_history_time_window=week)
+    assert admin.get_queue("weekly").duplicate_detection_history_time_window == week
+    send(bus, "weekly", "first", "again", message_id="1")
+    assert texts(peek(bus.get_queue_receiver("weekly"))) == ["first"]
 
 
 def test_subscription_created_at_first_use_detects_duplicates(admin, bus):

@@ -66,7 +66,7 @@ pub const TTL: Key<Span> = key("ttl", "none", "none or a duration from 1s");
 /// What happens to expired messages.
 pub const EXPIRED: Key<Bury> = key("expired", "drop", "drop or bury");
 /// For how long a repeated message id is a duplicate.
-pub const DEDUP_WINDOW: Key<Span> = key("dedup.window", "off", "off or a duration from 1s to 1h");
+pub const DEDUP_WINDOW: Key<Span> = key("dedup.window", "off", "off or a duration from 1s to 7d");
 /// The most leases in a partition.
 pub const MAX_IN_FLIGHT: Key<u64> = key("max.in.flight", "10000", "a number from 1 to 100000");
 /// The highest priority of a message.

@@ -174,7 +174,7 @@ impl Policy {
         let dead_letters =
             get.value(keys::DEAD_LETTERS, |text| (!text.is_empty()).then_some(text))?;
         let lease = |text| duration(text).filter(|it| LEASES.contains(it));
-        let window = |text| limit(text, "off", HOUR_MS);
+        let window = |text| limit(text, "off", 7 * 24 * HOUR_MS);
         let moves_dead_letters = keys::DEAD_RETENTION.text(settings) == keys::UNTIL_COPIED;
         let without_limit = if moves_dead_letters { keys::UNTIL_COPIED } else { keys::UNLIMITED };
         let policy = Self {
@@ -289,6 +289,12 @@ impl Policy {
     /// Whether the queue examines new records even if no worker waits.
     pub(crate) fn is_eager(&self) -> bool {
         self.looks_ahead() || self.keeps_expired
+    }
+
+    /// Whether the duplicate window exceeds an hour, which needs feature level 14.
+    #[must_use]
+    pub fn has_long_window(&self) -> bool {
+        self.duplicate_window_ms.is_some_and(|it| it > HOUR_MS)
     }
 
     /// Whether a message may be the reason why its workers stop answering.

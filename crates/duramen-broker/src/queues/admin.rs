@@ -382,7 +382,9 @@ impl Queues {
             }
             super::sessions::check_partitions(&local.metadata().state(), queue)?;
         }
-        if queue.settings.keys().chain(&edit.unset).any(|key| needs_level_fourteen(key)) {
+        if policy.has_long_window()
+            || queue.settings.keys().chain(&edit.unset).any(|key| needs_level_fourteen(key))
+        {
             local.metadata().state().require(FeatureLevel::FOURTEEN)?;
         }
         let sets_push = edit.set.contains_key(label::PUSH_ENDPOINT);

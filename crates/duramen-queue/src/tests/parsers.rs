@@ -75,7 +75,7 @@ fn settings_accept_only_their_values() {
         ("filter", "none|", "key"),
         ("ttl", "1s|99years", "999|18446744073709551615"),
         ("expired", "bury", "keep"),
-        ("dedup.window", "off|1s|1h", "61min|unlimited"),
+        ("dedup.window", "off|1s|7d", "169h|unlimited"),
         ("max.in.flight", "1|100000", "0|100001"),
     ] {
         for text in valid.split('|') {

@@ -122,9 +122,10 @@ impl Properties {
 
     /// Checks the ranges of the queue engine, so that errors name the property.
     pub(crate) fn check(&self) -> Result<(), Failure> {
-        for (name, applies, hours) in
-            [(LOCK, self.kind != Kind::Topic, 12), (WINDOW, self.is_on(DETECTS), 1)]
-        {
+        for (name, applies, hours) in [
+            (LOCK, self.kind != Kind::Topic, 12),
+            (WINDOW, self.kind != Kind::Subscription, 7 * 24),
+        ] {
             if applies && self.millis(name).is_none_or(|it| it > hours * HOUR_MS) {
                 return Err(
                     Condition::OutOfRange.because(format!("{name} must be at most PT{hours}H"))
