@@ -104,8 +104,6 @@ def test_rules_select_and_change_messages(admin, bus):
 def test_forwarded_messages_are_counted(admin, bus):
     admin.create_queue("end")
     assert admin.create_queue("start", forward_to="end").forward_to.endswith("/end")
-    with pytest.raises(HttpResponseError, match="without ForwardTo"):
-        admin.create_queue("other", forward_dead_lettered_messages_to="start")
     with bus.get_queue_sender("start") as sender:
         sender.send_messages([ServiceBusMessage(it) for it in "abc"])
         sender.schedule_messages(ServiceBusMessage("d"), datetime.now(UTC) + timedelta(hours=1))
@@ -121,6 +119,20 @@ def test_forwarded_messages_are_counted(admin, bus):
     # A scheduled message is forwarded when it is due.
     counts = admin.get_queue_runtime_properties("start")
     assert (counts.active_message_count, counts.scheduled_message_count, counts.total_message_count) == (0, 1, 1)
+
+
+def test_dead_letters_pass_the_rules_and_the_forwarding_of_their_target(admin, bus):
+    admin.create_queue("desk")
+    admin.create_topic("Faults")
+    subscribe(admin, "Faults", "urgent", "DeadLetterReason = 'urgent'", forward_to="desk")
+    admin.create_queue("relay", forward_to="Faults")
+    for source, target in {"direct": "Faults", "relayed": "relay"}.items():
+        assert admin.create_queue(source, forward_dead_lettered_messages_to=target).forward_dead_lettered_messages_to.endswith(target)
+        send(bus, source, "minor", "urgent")
+        with bus.get_queue_receiver(source) as receiver:
+            for message in receive(receiver, 2):
+                receiver.dead_letter_message(message, reason=str(message))
+    assert texts(peek(bus.get_queue_receiver("desk"), 2)) == ["urgent", "urgent"]
 
 
 def test_target_of_dead_letters_is_deleted_only_after_its_source(admin):

@@ -3,6 +3,7 @@
 use duramen_broker::{Operation, QueueEdit, Resource};
 use duramen_metadata::{Settings, TopicEdit};
 use duramen_queue::keys::{self, DeadLetters};
+use duramen_types::FeatureLevel;
 
 use super::describe::Counts;
 use super::find::Found;
@@ -135,22 +136,23 @@ impl Call<'_> {
         Ok(())
     }
 
-    /// Checks new targets, and returns the change of the topic for dead letters. The queue engine
-    /// writes directly to that topic, so neither rules nor forwarding would apply there.
+    /// Checks new targets, and returns the change of the topic for dead letters. Below feature
+    /// level 14, neither rules nor forwarding would apply in that topic.
     async fn forwarding(
         &self,
         name: &str,
         old: &Properties,
         new: &Properties,
     ) -> Result<Option<Change>, Failure> {
-        let rule = "ForwardDeadLetteredMessagesTo must name a queue without ForwardTo";
+        let rule = "ForwardDeadLetteredMessagesTo must name a queue without ForwardTo below feature level 14";
+        let queues_route = self.node.broker.metadata().level() >= FeatureLevel::FOURTEEN;
         let path = new.get(FORWARD_TO);
         if !path.is_empty() && path != old.get(FORWARD_TO) {
             self.forward_target(name, path, "servicebussupplementaryauthorization").await?;
             let own = topic_of(name);
             let sources = self
                 .queues_where(|it| keys::DEAD_LETTERS.topic(&it.settings) == Some(own.as_str()))?;
-            if new.kind == Kind::Queue && !sources.is_empty() {
+            if !queues_route && new.kind == Kind::Queue && !sources.is_empty() {
                 return Err(Condition::NotAllowed
                     .because(format!("'{name}' receives dead letters, and {rule}")));
             }
@@ -164,16 +166,19 @@ impl Call<'_> {
             let topic = self.look_up(&own)?.and_then(|_| DeadLetters::copy_to(&topic_of(&own)));
             return Ok(Some(keys::DEAD_LETTERS.change(topic)));
         }
-        match self.forward_target(name, path, "servicebusdlqsupplementaryauthorization").await? {
-            Found::Queue(it) if !it.settings.contains_key(FORWARD) => {
-                let topic = DeadLetters::copy_to(&topic_of(&it.name)).ok_or_else(|| {
-                    Condition::NotAllowed
-                        .because(format!("a queue named '{path}' cannot receive dead letters"))
-                })?;
-                Ok(Some(keys::DEAD_LETTERS.change(Some(topic))))
+        let header = "servicebusdlqsupplementaryauthorization";
+        let topic = match self.forward_target(name, path, header).await? {
+            Found::Queue(it) if queues_route || !it.settings.contains_key(FORWARD) => {
+                topic_of(&it.name)
             }
-            _ => Err(Condition::NotAllowed.because(rule)),
-        }
+            Found::Topic(it) if queues_route => it.name.clone(),
+            _ => return Err(Condition::NotAllowed.because(rule)),
+        };
+        let topic = DeadLetters::copy_to(&topic).ok_or_else(|| {
+            Condition::NotAllowed
+                .because(format!("an entity named '{path}' cannot receive dead letters"))
+        })?;
+        Ok(Some(keys::DEAD_LETTERS.change(Some(topic))))
     }
 
     /// Clients sign each request for its own entity, and send a token for the target in `header`.
