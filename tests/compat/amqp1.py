@@ -27,6 +27,10 @@ def symbol(content):
     return binary(content.encode(), 0xB3)
 
 
+def timestamp(seconds):
+    return struct.pack(">Bq", 0x83, int(seconds * 1000))
+
+
 def listed(*values, code=0xD0):
     return binary(struct.pack(">I", len(values)) + b"".join(values), code)
 
@@ -101,9 +105,10 @@ class Peer:
         self.put(described(BEGIN, NULL, uint(0), uint(10**6), uint(10**6)), channel)
         self.expect(BEGIN)
 
-    def attach(self, address, receives=False, name="link"):
+    def attach(self, address, receives=False, name="link", session=None):
         source, target = (address, "replies") if receives else ("test", address)
-        ends = described(0x28, text(source)), described(0x29, NULL if target is None else text(target))
+        filters = [*[NULL] * 6, mapped({"com.microsoft:session-filter": text(session)}, symbol)] if session else []
+        ends = described(0x28, text(source), *filters), described(0x29, NULL if target is None else text(target))
         self.put(described(ATTACH, text(name), uint(self.links), TRUE if receives else FALSE, NULL, NULL, *ends))
         self.expect(ATTACH if receives else FLOW)
         self.links += 1
@@ -112,14 +117,15 @@ class Peer:
     def give_credit(self, link, count):
         self.put(described(FLOW, uint(0), uint(10**6), uint(0), uint(10**6), uint(link), uint(0), uint(count)))
 
-    def transfer(self, link, payload, format=0):
+    def transfer(self, link, payload, format=0, transaction=None):
+        state = [NULL, described(0x34, transaction)] if transaction else []
         for start in range(0, len(payload), PART_BYTES):
             more = TRUE if start + PART_BYTES < len(payload) else FALSE
-            head = described(TRANSFER, uint(link), uint(self.deliveries), binary(b"tag"), uint(format), FALSE, more)
+            head = described(TRANSFER, uint(link), uint(self.deliveries), binary(b"tag"), uint(format), FALSE, more, *state)
             self.put(head + payload[start : start + PART_BYTES])
         self.deliveries += 1
 
-    def send(self, link, payload, format=0):
+    def send(self, link, payload, format=0, transaction=None):
         """Returns the frame with the outcome."""
-        self.transfer(link, payload, format)
+        self.transfer(link, payload, format, transaction)
         return self.expect(DISPOSITION)
