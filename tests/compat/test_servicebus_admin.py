@@ -144,6 +144,15 @@ def test_target_of_dead_letters_is_deleted_only_after_its_source(admin):
     admin.delete_queue("failures")
 
 
+def test_topic_counts_the_filters_of_its_subscriptions(admin):
+    admin.create_topic("filtered")
+    for name in "ab":
+        admin.create_subscription("filtered", name)
+    admin.create_rule("filtered", "a", "r", filter=CorrelationRuleFilter(label="x"))
+    counts = admin.get_topic_runtime_properties("filtered")
+    assert (counts.sql_filter_count, counts.correlation_filter_count) == (2, 1)
+
+
 def test_duplicate_window_may_last_a_week(admin, bus):
     week = timedelta(days=7)
     admin.create_queue("weekly", requires_duplicate_detection=True, duplicate_detection_history_time_window=week)

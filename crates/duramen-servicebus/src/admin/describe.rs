@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use duramen_broker::{Operation, Resource};
+use duramen_metadata::Settings;
 use duramen_net::Account;
 use futures::future::join_all;
 use http::Response;
@@ -14,6 +15,7 @@ use crate::entity::{DEAD_LETTERS, SUBSCRIPTIONS};
 use crate::error::{Condition, Failure, persist};
 use crate::format::xml::leaf;
 use crate::limits::{PAGE_BYTES_MAX, PARALLEL_COUNTS};
+use crate::rules::format::{Filter, rules};
 
 const COUNTS: &str = "http://schemas.microsoft.com/netservices/2011/06/servicebus";
 
@@ -24,6 +26,8 @@ pub(super) struct Counts {
     scheduled: u64,
     dead: u64,
     subscriptions: u64,
+    sql_filters: u64,
+    correlation_filters: u64,
 }
 
 impl Counts {
@@ -46,7 +50,22 @@ impl Counts {
         let details = details
             .map(|(name, count)| number(&format!("d2p1:{name}MessageCount"), count))
             .concat();
-        format!(r#"{total}<CountDetails xmlns:d2p1="{COUNTS}">{details}</CountDetails>"#)
+        let mut xml =
+            format!(r#"{total}<CountDetails xmlns:d2p1="{COUNTS}">{details}</CountDetails>"#);
+        if kind == Kind::Topic {
+            xml.push_str(&number("SqlFilterCount", self.sql_filters));
+            xml.push_str(&number("CorrelationFilterCount", self.correlation_filters));
+        }
+        xml
+    }
+
+    fn add_filters(&mut self, subscription: &Settings) {
+        for (_, rule) in rules(subscription) {
+            match rule.filter {
+                Filter::Correlation(..) => self.correlation_filters += 1,
+                Filter::True | Filter::False | Filter::Sql(_) => self.sql_filters += 1,
+            }
+        }
     }
 }
 
@@ -121,6 +140,9 @@ impl Call<'_> {
             self.user.authorize(Operation::DescribeConfigs, found.resource())?;
             for queue in self.subscriptions(&self.node.name_of(&found.path()))? {
                 counts.subscriptions += 1;
+                if self.user.allows(Operation::Describe, Resource::Queue(&queue.name)) {
+                    counts.add_filters(&queue.settings);
+                }
                 counts.scheduled = counts.scheduled.max(self.survey(&queue.name).await?.scheduled);
             }
         }
