@@ -123,21 +123,25 @@ impl Peer {
     }
 
     pub(crate) async fn renew(&mut self, links: &Management) -> Outcome {
-        self.request(links, "renew-session-lock", Value::Null).await.map(drop)
+        self.request(links, "renew-session-lock", Value::Null, None).await.map(drop)
     }
 
     pub(crate) async fn state(&mut self, links: &Management) -> Outcome<Option<Vec<u8>>> {
-        let reply = self.request(links, "get-session-state", Value::Null).await?;
+        let reply = self.request(links, "get-session-state", Value::Null, None).await?;
         Ok(match reply.field(VALUE, "session-state") {
             Some(Value::Binary(state)) => Some(state.to_vec()),
             _ => None,
         })
     }
 
-    pub(crate) async fn set_state(&mut self, links: &Management, state: &[u8]) -> Outcome {
-        self.request(links, "set-session-state", Value::Binary(state.to_vec().into()))
-            .await
-            .map(drop)
+    pub(crate) async fn set_state(
+        &mut self,
+        links: &Management,
+        state: &[u8],
+        transaction: Option<&TransactionId>,
+    ) -> Outcome {
+        let state = Value::Binary(state.to_vec().into());
+        self.request(links, "set-session-state", state, transaction).await.map(drop)
     }
 
     async fn request(
@@ -145,6 +149,7 @@ impl Peer {
         links: &Management,
         operation: &str,
         state: Value,
+        transaction: Option<&TransactionId>,
     ) -> Outcome<Delivery> {
         let head = BTreeMap::from([("operation", format!("com.microsoft:{operation}"))]);
         let session = Value::from(links.session.as_str());
@@ -152,7 +157,8 @@ impl Peer {
         let request =
             [section(APPLICATION, &Value::from(head)), section(VALUE, &Value::from(body))];
         self.flow(Some((links.replies, 1)), false).await?;
-        self.transfer(links.requests, &request.concat(), None).await?;
+        self.transfer(links.requests, &request.concat(), transaction.map(|it| within(it, None)))
+            .await?;
         while self.arrived.is_empty() {
             self.next().await?;
         }

@@ -25,11 +25,12 @@ const LOCK_LOST: &str = "com.microsoft:session-lock-lost";
 const FINISH_WITHIN: Duration = Duration::from_secs(60);
 
 /// A run fails unless each of these has happened.
-const EVENTS: [&str; 11] = [
+const EVENTS: [&str; 12] = [
     "send",
     "complete",
     "abandon",
     "commit",
+    "commit state",
     "output",
     "renew",
     "set state",
@@ -236,7 +237,7 @@ impl Clients<'_> {
                 0 => self.renew(peer, &held).await?,
                 1 => {
                     let state = self.record(|it| it.writing(held.owner));
-                    peer.set_state(&held.management, &state.to_be_bytes()).await?;
+                    peer.set_state(&held.management, &state.to_be_bytes(), None).await?;
                     self.record(|it| it.written(held.owner, state));
                     self.saw("set state", (held.owner, state));
                 }
@@ -313,8 +314,17 @@ impl Clients<'_> {
             let id = peer.declare(coordinator).await?;
             peer.complete(delivery, Some(&id)).await?;
             peer.send(outputs, "output", &attempt.to_be_bytes(), Some(&id)).await?;
+            let state = self.one_in(2).then(|| self.record(|it| it.writing(held.owner)));
+            if let Some(state) = state {
+                peer.set_state(&held.management, &state.to_be_bytes(), Some(&id)).await?;
+            }
             announce();
-            ("commit", peer.commit(coordinator, id).await)
+            let committed = peer.commit(coordinator, id).await;
+            if let (Some(state), Ok(())) = (state, &committed) {
+                self.record(|it| it.written(held.owner, state));
+                self.saw("commit state", (held.owner, state));
+            }
+            ("commit", committed)
         } else {
             announce();
             ("complete", peer.complete(delivery, None).await)
