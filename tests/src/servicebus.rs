@@ -212,7 +212,12 @@ impl Peer {
     async fn outcome(&mut self, role: Role, id: u32) -> Outcome<DeliveryState> {
         loop {
             let Performative::Disposition(it) = self.next().await? else { continue };
-            assert_eq!((it.role, it.first), (role, id), "the node has settled another delivery");
+            // A commit settles its deliveries before it is answered.
+            if role == Role::Receiver && it.role == Role::Sender {
+                assert!(it.settled && it.state.is_some_and(|state| state.is_accepted()));
+                continue;
+            }
+            assert_eq!((&it.role, it.first), (&role, id), "the node has settled another delivery");
             return match it.state.expect("a disposition has a state") {
                 DeliveryState::Rejected(rejected) => Err(Failed::of(rejected.error)),
                 state => Ok(state),
