@@ -31,8 +31,8 @@ variable DURAMEN names the program to test; without it, an optimized one is buil
   sqs-azure   the clients of Amazon SQS and Azure Storage Queue for Node
   servicebus-node, servicebus-java, servicebus-go
               the clients of Azure Service Bus; need npm, Maven and Go
-  servicebus-samples
-              the samples of Azure Service Bus's client for Python; needs unshare and ip
+  servicebus-samples, servicebus-live
+              the samples and the live tests of Azure Service Bus's client for Python; need unshare and ip
   tools       Kafka's command-line tools and old Java clients; needs Maven
   frameworks  Kafka Streams and Kafka Connect; needs Maven
   changelog   the size of a transactional changelog, and five clients that read it; needs Go, npm
@@ -49,7 +49,7 @@ variable DURAMEN names the program to test; without it, an optimized one is buil
               needs root on Debian, helm or micromamba, and a static program";
 
 /// The suites that run by default.
-pub(crate) const ALL: &str = "python,python-sdk,workflows,java,spring,rabbitmq,clouds,go,node,generated,pubsub-node,sqs-azure,servicebus-samples,servicebus-node,servicebus-java,servicebus-go,tools,frameworks,changelog,rdkafka,librdkafka";
+pub(crate) const ALL: &str = "python,python-sdk,workflows,java,spring,rabbitmq,clouds,go,node,generated,pubsub-node,sqs-azure,servicebus-samples,servicebus-live,servicebus-node,servicebus-java,servicebus-go,tools,frameworks,changelog,rdkafka,librdkafka";
 
 const LAST_RELEASE: &str = "9ec187b5";
 const RELEASE_2: &str = "c73e512";
@@ -159,6 +159,7 @@ fn suite(root: &Path, name: &str) -> Option<(Vec<Command>, Command)> {
                 python::environment(root, name, "tests/compat/clouds/requirements.txt");
             (install, command("", &python, "-m clouds.run"))
         }
+        "servicebus-live" => python("-m servicebus_live.run"),
         "servicebus-samples" => {
             let (python, install) =
                 python::environment(root, name, "tests/compat/servicebus_samples/requirements.txt");

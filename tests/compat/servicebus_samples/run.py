@@ -7,7 +7,6 @@ import argparse
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from fnmatch import fnmatchcase
 from importlib.metadata import version
 from pathlib import Path
 
@@ -15,6 +14,8 @@ from azure.servicebus import parse_connection_string
 from conftest import Cluster
 from secured import wait_for
 from servicebus_helpers import admin_client, bus_client, peek, send
+
+from .exceptions import exception_of
 
 HERE = Path(__file__).resolve().parent
 CACHE = HERE.parents[2] / "target/compat/servicebus-samples-source"
@@ -24,16 +25,12 @@ PACKAGE = f"azure_servicebus-{VERSION}"
 SECONDS = 600
 
 
-def install():
-    if not (CACHE / PACKAGE).exists():
+def unpack(folder, cache):
+    """Downloads one folder of the source package."""
+    if not (cache / PACKAGE).exists():
         pip = [sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check", "download", "--no-deps"]
-        subprocess.run([*pip, "--no-binary=azure-servicebus", f"azure-servicebus=={VERSION}", "--dest", CACHE], check=True)
-        subprocess.run(["tar", "xf", f"{PACKAGE}.tar.gz", "--no-same-owner", f"{PACKAGE}/samples"], cwd=CACHE, check=True)
-
-
-def exception_of(name):
-    paragraphs = [it.splitlines() for it in (HERE / "exceptions.txt").read_text().split("\n\n")]
-    return next((reason for reason, *patterns in paragraphs if any(fnmatchcase(name, it) for it in patterns)), "")
+        subprocess.run([*pip, "--no-binary=azure-servicebus", f"azure-servicebus=={VERSION}", "--dest", cache], check=True)
+        subprocess.run(["tar", "xf", f"{PACKAGE}.tar.gz", "--no-same-owner", f"{PACKAGE}/{folder}"], cwd=cache, check=True)
 
 
 def prepare(connection, name):
@@ -70,7 +67,7 @@ def execute(connection, sample, log, is_endless):
 
 
 def check(connection, sample):
-    reason, log = exception_of(sample.stem), CACHE / f"{sample.stem}.log"
+    reason, log = exception_of(HERE, sample.stem), CACHE / f"{sample.stem}.log"
     try:
         if not reason.startswith("not run"):
             execute(connection, sample, log, reason.startswith("endless"))
@@ -87,7 +84,7 @@ def main():
     parser.add_argument("--isolated", action="store_true", help=argparse.SUPPRESS)
     args = parser.parse_args()
     if not args.isolated:
-        install()
+        unpack("samples", CACHE)
         return subprocess.call(["unshare", "--map-root-user", "--net", sys.executable, "-m", "servicebus_samples.run", "--isolated", "--only", args.only])
     samples = sorted((CACHE / PACKAGE).glob(f"samples/*/{args.only}.py"), key=lambda it: it.name)
     if not samples:

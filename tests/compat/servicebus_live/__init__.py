@@ -1,0 +1,1 @@
+"""Runs the live tests of Microsoft's client of Service Bus for Python."""
