@@ -86,6 +86,20 @@ def test_seek_replays_only_what_is_retained(api, of_topic, retains, expected):
         api.deadline(received, 0)
 
 
+@pytest.mark.parametrize("fields", [{}, {"enable_message_ordering": True}, {"retain_acked_messages": True}])
+def test_seek_takes_back_the_deliveries_before_it(api, fields):
+    api.create(**fields)
+    api.publish(*numbers(3))
+    old = api.pull(3)
+    api.subscriber.seek({"subscription": api.subscription, "time": old[0].message.publish_time})
+    api.deadline(old[:1], 600)
+    api.ack(old[1:])
+    assert bodies(api.ready()) == numbers(3)
+    api.ack(old)
+    api.subscriber.seek({"subscription": api.subscription, "time": old[0].message.publish_time})
+    assert bodies(api.ready()) == numbers(3)
+
+
 def test_many_failed_acknowledgements_fit_the_trailers(api):
     api.create(enable_exactly_once_delivery=True)
     api.publish(*numbers(300))

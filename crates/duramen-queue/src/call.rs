@@ -107,6 +107,9 @@ pub enum Call {
     PassOn(Vec<Passed>),
     /// Applies all parts of a transaction, or none. Returns [`Reply::Settled`] with one result.
     Commit(Box<Commit>),
+    /// Takes back some of the deliveries from an offset on, so that their receipts no longer count. Returns
+    /// [`Reply::Purged`].
+    Revoke(Offset),
 }
 
 /// The result of a call.

@@ -187,6 +187,7 @@ impl Queue {
             Call::Unschedule(offset) => Reply::Removed(self.messages.unschedule(round, offset)?),
             Call::CountDeferred => self.messages.count_deferred(),
             Call::Skip(to) => self.messages.skip(round, to)?,
+            Call::Revoke(first) => self.messages.revoke_from(round, first),
             Call::Survey => {
                 self.messages.survey(round)?;
                 return self.answer(round, ticket, Call::Describe);

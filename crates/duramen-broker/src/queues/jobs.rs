@@ -96,7 +96,8 @@ impl Queues {
         resets.await.into_iter().collect()
     }
 
-    /// Removes the messages before a start. Unlike a reset, this replays nothing.
+    /// Removes the messages before a start. Unlike a reset, this replays nothing that has ended.
+    /// From feature level 14 on, later messages that are with a worker are delivered again.
     ///
     /// # Errors
     /// [`BrokerError`], also below feature level 10.
@@ -110,12 +111,20 @@ impl Queues {
         let open = &self.open_queue(session, Operation::Alter, name).await?;
         open.local.metadata().state().require(FeatureLevel::TEN)?;
         authorize_definition(open.local, session, &open.queue)?;
+        let can_revoke = open.local.metadata().state().require(FeatureLevel::FOURTEEN).is_ok();
         let skips = open.sources().into_iter().map(|source| async move {
             let mut to = to;
             while let Reply::Purged { next: Some(offset), .. } =
                 open.call_examined(&source, Call::Skip(to)).await?
             {
                 to = Start::Offset(offset);
+            }
+            let mut first = can_revoke.then_some(Offset::ZERO);
+            while let Some(offset) = first {
+                match open.call(&source, Call::Revoke(offset)).await? {
+                    Reply::Purged { next, .. } => first = next,
+                    _ => return Err(BrokerError::UnexpectedAnswer),
+                }
             }
             Ok(())
         });

@@ -58,6 +58,7 @@ pub(crate) fn authorize_queue_call(
         | Call::StopJob
         | Call::Purge(_)
         | Call::Skip(_)
+        | Call::Revoke(_)
         | Call::Carry(_)
         | Call::Offload(..) => Operation::Alter,
     };

@@ -315,4 +315,5 @@ fn calls_of_level_fourteen_keep_their_bytes() {
         encode(Call::Commit(Box::new(Commit { state, ..Commit::default() }))),
         [28, 0, 1, 1, b'a', 7, 1, 1, b's', 2, 0]
     );
+    assert_eq!(encode(Call::Revoke(at(3))), [29, 3]);
 }

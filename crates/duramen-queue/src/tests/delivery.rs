@@ -271,3 +271,33 @@ fn skipping_replays_nothing() {
         assert_eq!(queue.take(9), rest);
     }
 }
+
+#[test]
+fn revoked_deliveries_return_and_their_receipts_are_void() {
+    let mut queue = Harness::new("", &["a"; 4]);
+    queue.take(3);
+    queue.settle(&[0, 1], Outcome::Extend(Some(ms(90_000))));
+    queue.advance(30_100);
+    assert_eq!(queue.call(Call::Revoke(at(1))), Ok(Reply::Purged { removed: 0, next: None }));
+    let results = [0, 1, 2].map(|it| queue.answer(queue.held[&it].id, Outcome::DONE));
+    assert_eq!(results, [Settled::Accepted, Settled::LeaseLost, Settled::LeaseLost]);
+    assert_eq!(queue.take(1), [1]);
+    assert_eq!(queue.held[&1].attempt, 1);
+}
+
+#[test]
+fn many_deliveries_are_revoked_in_steps() {
+    let count = 3 * crate::limits::PHASE_WORK;
+    let mut queue = Harness::new("max.in.flight=100000", &vec!["a"; count]);
+    let take_all = |queue: &mut Harness| {
+        std::iter::repeat_with(|| queue.take(10_000).len()).take_while(|it| *it > 0).sum::<usize>()
+    };
+    assert_eq!(take_all(&mut queue), count);
+    let mut steps = vec![at(0)];
+    while let Ok(Reply::Purged { next: Some(next), .. }) =
+        queue.call(Call::Revoke(steps[steps.len() - 1]))
+    {
+        steps.push(next);
+    }
+    assert_eq!((steps.len(), take_all(&mut queue)), (2, count));
+}

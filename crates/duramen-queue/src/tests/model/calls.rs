@@ -39,6 +39,7 @@ impl Model {
             Call::Skip(Start::Offset(to)) => {
                 self.round.canceled = self.pass(to.get().max(self.log_start), End::Canceled);
             }
+            Call::Revoke(_) => self.revoke_all(),
             Call::Reset { to: Start::Offset(to), .. } => {
                 self.open.clear();
                 self.resets += 1;

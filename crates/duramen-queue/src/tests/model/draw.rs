@@ -221,6 +221,7 @@ impl Dice {
                     ..job(id, action)
                 }));
             }
+            15 => return Call::Revoke(at(0)),
             _ => JobAction::Redrive,
         };
         let offsets = at(0)..self.pick(&[offset, at(u64::MAX)]);

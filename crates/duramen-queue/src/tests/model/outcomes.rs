@@ -283,6 +283,15 @@ impl Model {
         self.put_back(offset, State::Ready);
     }
 
+    pub(super) fn revoke_all(&mut self) {
+        for offset in self.find(|it| !it.is_dead() && it.state != State::Deferred) {
+            self.judge(offset, "");
+            if self.open[&offset].is_leased() {
+                self.put_back(offset, State::Ready);
+            }
+        }
+    }
+
     fn take_back_later(&mut self, returned: u64) {
         if !self.open.get(&returned).is_some_and(|it| self.is_in_line(it)) {
             return;
