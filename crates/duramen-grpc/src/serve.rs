@@ -132,7 +132,7 @@ pub fn serve_with<'a>(
         let acceptor = broker.gate().acceptor().clone();
         let memory = Some(Arc::clone(broker.client_memory()));
         let admission = Admission::Clients(Arc::clone(broker.places()), Share::All, "grpc");
-        let options = ServerOptions { admission, memory, acceptor, external };
+        let options = ServerOptions { admission, memory, acceptor, external, guest: None };
         duramen_net::serve(env.tasks.clone(), listener, routes, options, shutdown).await;
         drop(watched);
     })

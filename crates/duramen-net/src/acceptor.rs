@@ -26,6 +26,8 @@ pub enum Alpn {
     None,
     /// For gRPC.
     Http2,
+    /// For gRPC on a port that also serves HTTP/1. A client that offers both gets HTTP/2.
+    Both,
 }
 
 /// Secures an accepted connection.

@@ -26,5 +26,13 @@ pub use messages::Messages;
 pub use metered::Metered;
 pub use outgoing::{Charged, Outgoing, Parcel};
 
+/// Whether a request is a call of gRPC.
+#[must_use]
+pub fn is_call<B>(request: &http::Request<B>) -> bool {
+    let kind = request.headers().get(http::header::CONTENT_TYPE);
+    request.version() == http::Version::HTTP_2
+        && kind.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"))
+}
+
 /// Length of the prefix of each message: a compression flag and the message's length, big-endian.
 const PREFIX_BYTES: usize = 5;

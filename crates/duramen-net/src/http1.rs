@@ -115,6 +115,17 @@ pub fn header<'a>(head: &'a Parts, name: &str) -> Option<&'a str> {
     str::from_utf8(head.headers.get(name)?.as_bytes()).ok()
 }
 
+/// Whether a web page may have sent a request. A browser adds `Origin` or `Sec-Fetch-Site`, except to a
+/// GET without TLS, which a page can send after DNS rebinding. That one has `Accept-Language`, which
+/// Node's `fetch` sends only with `Sec-Fetch-Mode`.
+#[must_use]
+pub fn is_from_browser(head: &Parts, remote: &Remote) -> bool {
+    let has = |name: &str| head.headers.contains_key(name);
+    let has_language = has("accept-language") && !has("sec-fetch-mode");
+    let has_agent = header(head, "user-agent").is_some_and(|it| it.starts_with("Mozilla/"));
+    has("origin") || has("sec-fetch-site") || (!remote.is_encrypted && (has_language || has_agent))
+}
+
 /// Reads a body within the limits for size, time and memory.
 /// It is charged with its copies until the result is dropped.
 ///

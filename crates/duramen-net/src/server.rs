@@ -7,10 +7,11 @@ use std::sync::Arc;
 
 use duramen_env::{Boxed, Connection, Listener, Tasks};
 use futures::future::Either;
-use http::{Request, Response};
+use http::{Request, Response, StatusCode};
 use hyper::body::Incoming as RequestBody;
 use hyper::server::conn::http2::Builder;
 use hyper_util::rt::TokioIo;
+use tokio::io::AsyncReadExt as _;
 use tokio::sync::watch;
 use tonic::Status;
 use tonic::body::Body;
@@ -20,11 +21,12 @@ use tower_service::Service as _;
 use crate::acceptor::{Acceptor, Alpn};
 use crate::incoming::{Accepted, Admission, Admitted, Incoming};
 use crate::keepalive::PingTimer;
-use crate::limits;
 use crate::memory::{Account, ClientMemory};
 use crate::places::Place;
 use crate::remote::Remote;
+use crate::shared_port::{Guest, Opened};
 use crate::side::Side;
+use crate::{grpc, limits};
 
 /// Limits of one listener. The default is for other nodes, which are trusted.
 #[derive(Clone, Default)]
@@ -37,6 +39,8 @@ pub struct ServerOptions {
     pub acceptor: Acceptor,
     /// A second listener, whose calls have [`Side::External`]. Both share the limits.
     pub external: Option<Arc<dyn Listener>>,
+    /// A protocol of HTTP/1 on the same port.
+    pub guest: Option<Arc<dyn Guest>>,
 }
 
 impl fmt::Debug for ServerOptions {
@@ -77,16 +81,34 @@ fn serve_boxed(
             let (acceptor, routes, own_tasks) =
                 (options.acceptor.clone(), routes.clone(), tasks.clone());
             let accepted = Box::new(Accepted::new(connection));
+            let guest = options.guest.clone();
+            let alpn = if guest.is_some() { Alpn::Both } else { Alpn::Http2 };
             tasks.connection("grpc-connection", async move {
                 let admitted = tokio::select! {
                     biased;
-                    admitted = acceptor.accept_with(accepted, peer, Alpn::Http2) => admitted,
+                    admitted = acceptor.accept_with(accepted, peer, alpn) => admitted,
                     _ = stopping.changed() => return,
                 };
                 let Ok((mut connection, remote)) = admitted else { return };
                 if remote.is_encrypted {
                     // The layer below TLS has counted the handshake as the preface.
                     connection = Box::new(Accepted::new(connection));
+                }
+                if let Some(guest) = guest {
+                    let mut start = [0; 8];
+                    let read = tokio::select! {
+                        biased;
+                        read = connection.read_exact(&mut start) => read,
+                        _ = stopping.changed() => return,
+                    };
+                    if read.is_err() {
+                        return;
+                    }
+                    let opened = Opened { start, connection, remote: Arc::clone(&remote) };
+                    if guest.claims(start) {
+                        return guest.serve(opened, stopping).await;
+                    }
+                    connection = opened.rewound();
                 }
                 let calls = Calls { routes, account, remote, side, tasks: own_tasks, until_call };
                 serve_connection(connection, window, calls, stopping).await;
@@ -193,7 +215,12 @@ impl hyper::service::Service<Request<RequestBody>> for Calls {
         if let Some(account) = &self.account {
             if !account.may_call(is_stranger(&self.remote, request.uri().path())) {
                 let status = Status::resource_exhausted("the node has too many open calls");
-                return Either::Left(std::future::ready(Ok(status.into_http())));
+                let mut response = status.into_http();
+                // Other clients would take gRPC's 200 for a success.
+                if !grpc::is_call(&request) {
+                    *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
+                }
+                return Either::Left(std::future::ready(Ok(response)));
             }
             request.extensions_mut().insert(account.clone());
         }

@@ -21,6 +21,7 @@ use crate::inflate::inflate;
 use crate::labels::{self, Changes};
 use crate::names::Project;
 use crate::push_hosts::PushHosts;
+use crate::rest::Exchange;
 use crate::time;
 use crate::window::Windows;
 
@@ -43,6 +44,8 @@ pub(crate) struct Call {
     pub(crate) timeout: Option<Duration>,
     /// Whether the client is built on gRPC's C library, which by default discards trailers above 8 KiB.
     pub(crate) has_short_trailers: bool,
+    /// Translates the messages of a call that has arrived as JSON.
+    pub(crate) rest: Option<Arc<Exchange>>,
     /// How the client compresses its requests.
     encoding: Option<HeaderValue>,
 }
@@ -52,6 +55,7 @@ impl Call {
     pub(crate) async fn admit(
         node: Arc<Node>,
         request: Request<Body>,
+        rest: Option<Arc<Exchange>>,
     ) -> Result<(Self, Body), CallError> {
         let account = Account::of(&request);
         let (head, body) = request.into_parts();
@@ -71,6 +75,7 @@ impl Call {
                 account,
                 timeout,
                 has_short_trailers,
+                rest,
                 encoding: head.headers.get("grpc-encoding").cloned(),
             },
             body,
@@ -94,17 +99,22 @@ impl Call {
         body: Body,
         shape: Shape,
     ) -> Result<(T, Charge), CallError> {
+        let (encoded, is_compressed) = self.read_encoded(body, shape).await?;
+        self.decode(shape, encoded, is_compressed).await
+    }
+
+    /// Returns the message of a unary call, and whether it is compressed.
+    async fn read_encoded(&self, body: Body, shape: Shape) -> Result<(Encoded, bool), CallError> {
         let reading = async {
+            if let Some(exchange) = &self.rest {
+                return Ok((exchange.read(body, shape).await?, false));
+            }
             let mut messages = self.messages(body, shape);
-            Ok((messages.message().await?, messages.is_compressed()))
+            let encoded = messages.message().await?;
+            let encoded = encoded.ok_or_else(|| CallError::invalid("request", "is missing"))?;
+            Ok((encoded, messages.is_compressed()))
         };
-        let (encoded, is_compressed) = self.until_ended(reading).await?;
-        self.decode(
-            shape,
-            encoded.ok_or_else(|| CallError::invalid("request", "is missing"))?,
-            is_compressed,
-        )
-        .await
+        self.until_ended(reading).await
     }
 
     /// Returns a request and the charge for its memory.

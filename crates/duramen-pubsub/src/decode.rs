@@ -15,7 +15,7 @@ use crate::limits;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Shape {
     pub(crate) bytes_max: usize,
-    fields_max: usize,
+    pub(crate) fields_max: usize,
     /// The number of the field whose own fields are counted, too.
     nested: Option<u32>,
     /// Memory per byte, for the fields that are not counted.

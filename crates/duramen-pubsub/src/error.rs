@@ -4,6 +4,7 @@ use std::fmt::Display;
 
 use duramen_broker::{BrokerError, SchemaError};
 use duramen_metadata::{PlanError, Refusal};
+use duramen_net::http1::RequestError;
 use duramen_queue::QueueError;
 use duramen_schema::RegistryError;
 use duramen_types::ErrorKind;
@@ -63,6 +64,19 @@ pub(crate) fn is_set<T: Default + PartialEq>(field: Option<&T>) -> bool {
 impl From<Status> for CallError {
     fn from(status: Status) -> Self {
         Self(status)
+    }
+}
+
+impl From<RequestError> for CallError {
+    fn from(error: RequestError) -> Self {
+        let code = match error {
+            RequestError::TooLarge(_) => Code::InvalidArgument,
+            RequestError::Incomplete | RequestError::Stalled => Code::Unavailable,
+            RequestError::NoMemory => Code::ResourceExhausted,
+            RequestError::TimedOut => Code::DeadlineExceeded,
+            RequestError::FromBrowser => Code::PermissionDenied,
+        };
+        Self::new(code, error)
     }
 }
 

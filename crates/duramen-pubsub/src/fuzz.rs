@@ -7,11 +7,46 @@ use prost::Message;
 
 use crate::decode::Shape;
 use crate::format::Snapshot;
+use crate::rest::{Binding, json_memory};
 use crate::{labels, message, settings, stream, v1};
 
 /// The decoders of client requests and of stored snapshots.
-pub const DECODERS: &[Decoder] =
-    &[Decoder { name: "pubsub-request", run, seeds, seal: None, memory: MemoryLimit::MESSAGES }];
+pub const DECODERS: &[Decoder] = &[
+    Decoder { name: "pubsub-request", run, seeds, seal: None, memory: MemoryLimit::MESSAGES },
+    Decoder {
+        name: "pubsub-rest",
+        run: run_rest,
+        seeds: rest_seeds,
+        seal: None,
+        // The first input also builds the descriptors.
+        memory: MemoryLimit { base: 8 << 20, ..MemoryLimit::MESSAGES },
+    },
+];
+
+/// An input is a method, a target and a body, with a space between them.
+fn run_rest(bytes: &[u8]) -> Verdict {
+    let translate = || {
+        let mut parts = bytes.splitn(3, |byte| *byte == b' ');
+        let method = str::from_utf8(parts.next()?).ok()?;
+        let binding = Binding::new(method, &parts.next()?.try_into().ok()?).ok()?;
+        let body = parts.next().unwrap_or_default();
+        json_memory(body, Shape::SMALL).ok()?;
+        binding.request(body).ok()
+    };
+    translate().map_or(Verdict::Refused, |_| Verdict::Accepted)
+}
+
+fn rest_seeds() -> Vec<Vec<u8>> {
+    let seeds = [
+        r#"POST /v1/projects/p/topics/t:publish {"messages":[{"data":"aGk=","attributes":{"a":"b"}}]}"#,
+        r#"PUT /v1/projects/p/subscriptions/s%2B {"retryPolicy":{"minimumBackoff":"1.5s"},"bigqueryConfig":{}}"#,
+        r#"PATCH /v1/projects/p/topics/t?updateMask=labels,schemaSettings.encoding {"topic":{}}"#,
+        r#"POST /v1/projects/p/subscriptions/s:seek {"time":"2026-01-02T03:04:05.678+01:00"}"#,
+        r#"POST /v1/projects/p/schemas?schemaId=s {"type":"AVRO","definition":"\"int\""}"#,
+        "GET /v1/projects/p/schemas?view=2&pageSize=1&$alt=json%3Benum-encoding=int",
+    ];
+    seeds.map(Vec::from).into()
+}
 
 /// The first byte of an input selects its kind.
 fn run(bytes: &[u8]) -> Verdict {

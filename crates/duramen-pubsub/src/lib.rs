@@ -1,4 +1,4 @@
-//! The Google Cloud Pub/Sub listener: serves `google.pubsub.v1` over gRPC.
+//! The Google Cloud Pub/Sub listener: serves `google.pubsub.v1` over gRPC and REST.
 //!
 //! A topic is a topic, a subscription is a queue, and a schema is a subject of the registry. Snapshots and
 //! the fields without a setting are labels. Background tasks push messages and remove deleted topics.
@@ -26,6 +26,7 @@ mod pull;
 mod push;
 mod push_config;
 mod push_hosts;
+mod rest;
 mod retired;
 mod schemas;
 mod seek;

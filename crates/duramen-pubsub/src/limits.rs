@@ -27,6 +27,15 @@ pub(crate) const ACK_IDS_MAX: usize = duramen_queue::limits::CALL_MESSAGES_MAX;
 /// Largest other request in bytes: a subscription with the most labels, and room to spare.
 pub(crate) const SMALL_REQUEST_BYTES_MAX: usize = 16 << 10;
 
+/// Room in a request of JSON for the names of its fields and for indentation.
+pub(crate) const JSON_SPARE_BYTES: usize = 16 << 10;
+
+/// Room in a request of JSON for nested values, which the limit of a request's fields does not count.
+pub(crate) const JSON_SPARE_VALUES: usize = 100;
+
+/// Lists and objects in a request of JSON: two for each message of a publication, and room to spare.
+pub(crate) const JSON_CONTAINERS_MAX: usize = 4 * PUBLISH_MESSAGES_MAX;
+
 /// Memory for a decoded field of a request, without its data.
 pub(crate) const FIELD_BYTES: usize = 128;
 
@@ -90,6 +99,9 @@ pub(crate) const RETENTIONS: RangeInclusive<Duration> =
 
 /// The default retention of a subscription, and the longest life of a snapshot, as at Google.
 pub(crate) const WEEK: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+
+/// The longest duration that has a form in JSON: 10,000 years.
+pub(crate) const DURATION_MAX: Duration = Duration::from_secs(315_576_000_000);
 
 /// Length at which the message of a failed call is cut. Escaping may triple it, and gRPC clients
 /// accept 8 KiB of trailers.

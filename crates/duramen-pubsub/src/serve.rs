@@ -1,4 +1,4 @@
-//! Serves the calls of `google.pubsub.v1` on a listener.
+//! Serves the calls of `google.pubsub.v1` on a listener, over gRPC and REST.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -6,9 +6,11 @@ use std::task::{Context, Poll};
 
 use duramen_broker::Broker;
 use duramen_env::{Boxed, Env, Listener};
-use duramen_net::ServerOptions;
-use duramen_net::grpc::{Charged, Parcel, respond};
-use futures::future::BoxFuture;
+use duramen_net::grpc::{self, Charged, respond};
+use duramen_net::http1::{self, HeadLimits};
+use duramen_net::limits::{HTTP1_BUFFER_BYTES, HTTP1_HEAD_TIMEOUT};
+use duramen_net::{Account, Guest, Opened, ServerOptions};
+use futures::future::{BoxFuture, FutureExt as _};
 use http::{HeaderValue, Request, Response};
 use prost::Message;
 use tokio::sync::watch;
@@ -20,6 +22,7 @@ use crate::call::{Call, Node};
 use crate::decode::Shape;
 use crate::error::CallError;
 use crate::push_hosts::PushHosts;
+use crate::rest::{self, Exchange};
 use crate::window::Windows;
 use crate::{
     acknowledge, iam, inflate, pull, push, schemas, seek, snapshots, stream, subscriptions, topics,
@@ -45,11 +48,12 @@ pub fn serve<'a>(
             stopping,
         });
         let pushing = env.tasks.request("pubsub-push", push::run(Arc::clone(&node)));
+        let guest: Option<Arc<dyn Guest>> = Some(Arc::new(Router(Arc::clone(&node))));
         let routes = AxumRouter::new().fallback_service(Router(node)).into();
         let acceptor = broker.gate().acceptor().clone();
         let memory = Some(Arc::clone(broker.client_memory()));
         let admission = broker.admission("pubsub");
-        let options = ServerOptions { admission, memory, acceptor, external: None };
+        let options = ServerOptions { admission, memory, acceptor, external: None, guest };
         let shutdown = async {
             shutdown.await;
             drop(stop);
@@ -72,23 +76,70 @@ impl Service<Request<AxumBody>> for Router {
     }
 
     fn call(&mut self, request: Request<AxumBody>) -> Self::Future {
-        let answer = answer(Arc::clone(&self.0), request.map(Body::new));
+        let node = Arc::clone(&self.0);
+        let request = request.map(Body::new);
+        // With TLS, clients of REST also use HTTP/2.
+        if grpc::is_call(&request) {
+            Box::pin(answer_grpc(node, request).map(Ok))
+        } else {
+            Box::pin(answer_rest(node, request).map(Ok))
+        }
+    }
+}
+
+/// Serves the connections with HTTP/1.
+impl Guest for Router {
+    fn claims(&self, start: [u8; 8]) -> bool {
+        start != *b"PRI * HT"
+    }
+
+    fn serve(self: Arc<Self>, opened: Opened, stopping: watch::Receiver<bool>) -> Boxed<'static> {
         Box::pin(async move {
-            let mut response = answer.await.unwrap_or_else(|error| error.0.into_http());
-            response
-                .headers_mut()
-                .insert("grpc-accept-encoding", HeaderValue::from_static(inflate::ENCODINGS));
-            Ok(response)
+            let remote = Arc::clone(&opened.remote);
+            let account = Account::open(self.0.broker.client_memory());
+            let head = HeadLimits { timeout: HTTP1_HEAD_TIMEOUT, bytes: HTTP1_BUFFER_BYTES };
+            let answer = |mut request: Request<http1::RequestBody>| {
+                request.extensions_mut().insert(Arc::clone(&remote));
+                request.extensions_mut().insert(account.clone());
+                answer_rest(Arc::clone(&self.0), request.map(Body::new))
+            };
+            http1::serve_connection(opened.rewound(), head, Some(&account), stopping, answer).await;
         })
     }
 }
 
-type Answer = Result<Response<Body>, CallError>;
-
-async fn answer(node: Arc<Node>, request: Request<Body>) -> Answer {
+async fn answer_grpc(node: Arc<Node>, request: Request<Body>) -> Response<Body> {
     let uri = request.uri().clone();
     let method = uri.path().strip_prefix("/google.pubsub.v1.").unwrap_or(uri.path());
-    let (call, body) = Call::admit(node, request).await?;
+    let answered = answer(node, method, request, None).await;
+    let mut response = answered.unwrap_or_else(|error| error.0.into_http());
+    let encodings = HeaderValue::from_static(inflate::ENCODINGS);
+    response.headers_mut().insert("grpc-accept-encoding", encodings);
+    response
+}
+
+async fn answer_rest(node: Arc<Node>, request: Request<Body>) -> Response<Body> {
+    let account = Account::of(&request);
+    let (head, body) = request.into_parts();
+    let answered = match Exchange::open(&head, &node.env.tasks, &account) {
+        Ok(exchange) => {
+            let request = Request::from_parts(head, body);
+            answer(node, exchange.method(), request, Some(Arc::new(exchange))).await
+        }
+        Err(error) => Err(error),
+    };
+    answered.unwrap_or_else(|error| rest::failure(&error, &account))
+}
+
+type Answer = Result<Response<Body>, CallError>;
+
+async fn answer(
+    node: Arc<Node>,
+    method: &str,
+    request: Request<Body>,
+    rest: Option<Arc<Exchange>>,
+) -> Answer {
+    let (call, body) = Call::admit(node, request, rest).await?;
     // Acknowledgements are not delayed, because the deadlines of their messages could pass.
     if matches!(method, "Subscriber/Acknowledge" | "Subscriber/ModifyAckDeadline") {
         let acknowledging = async {
@@ -143,10 +194,10 @@ fn route(call: Call, method: &str, body: Body) -> BoxFuture<'static, Answer> {
         "Subscriber/Pull" => Box::pin(async move {
             // A waiting call holds no charge, so that it does not block large responses.
             let (request, _) = call.read(body, small).await?;
-            Ok(respond_once(pull::pull(&call, request).await?))
+            respond_once(call.rest.clone(), pull::pull(&call, request).await?).await
         }),
         "Subscriber/StreamingPull" => Box::pin(async { Ok(respond(Ok(stream::open(call, body)))) }),
-        _ => Box::pin(std::future::ready(Err(CallError::unsupported(method)))),
+        _ => ready(Err(CallError::unsupported(method))),
     }
 }
 
@@ -163,15 +214,26 @@ where
 {
     Box::pin(async move {
         let (request, mut charge) = call.read(body, shape).await?;
+        let rest = call.rest.clone();
         let message = handler(call, request).await?;
         // The request's charge covers the message ids of a publication, which must not fail now.
         if !charge.cover(message.encoded_len()) {
             return Err(duramen_broker::BrokerError::Overloaded.into());
         }
-        Ok(respond_once(Charged { message, charge: Some(Arc::new(charge)) }))
+        respond_once(rest, Charged { message, charge: Some(Arc::new(charge)) }).await
     })
 }
 
-fn respond_once(parcel: impl Parcel + Send + 'static) -> Response<Body> {
-    respond(Ok(futures::stream::iter([Ok(parcel)])))
+fn respond_once<T: Message + 'static>(
+    rest: Option<Arc<Exchange>>,
+    response: Charged<T>,
+) -> BoxFuture<'static, Answer> {
+    match rest {
+        Some(exchange) => exchange.respond(response.message.encode_to_vec(), response.charge),
+        None => ready(Ok(respond(Ok(futures::stream::iter([Ok(response)]))))),
+    }
+}
+
+fn ready(answer: Answer) -> BoxFuture<'static, Answer> {
+    Box::pin(std::future::ready(answer))
 }

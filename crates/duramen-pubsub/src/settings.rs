@@ -93,6 +93,8 @@ pub(crate) fn changes(
             .insert(EXACTLY_ONCE, wanted.enable_exactly_once_delivery.then(|| "true".to_owned()));
     }
     if fields.contains(&"expiration_policy") {
+        let ttl = wanted.expiration_policy.and_then(|it| it.ttl);
+        time::duration_within("expiration_policy.ttl", ttl, Duration::ZERO..=limits::DURATION_MAX)?;
         changes.insert(
             EXPIRATION,
             wanted.expiration_policy.filter(|it| it.ttl.is_some()).as_ref().map(labels::pack),

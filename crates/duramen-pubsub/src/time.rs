@@ -25,7 +25,7 @@ pub(crate) fn from_wire(time: prost_types::Timestamp) -> Timestamp {
 }
 
 pub(crate) fn duration_to_wire(duration: Duration) -> Option<prost_types::Duration> {
-    duration.try_into().ok()
+    duration.min(limits::DURATION_MAX).try_into().ok()
 }
 
 /// Checks an optional duration of a request.
@@ -90,6 +90,11 @@ pub(crate) fn timeout(header: &[u8]) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_duration_has_a_form_in_json() {
+        assert_eq!(duration_to_wire(Duration::MAX).unwrap().to_string(), "315576000000s");
+    }
 
     #[test]
     fn extreme_times_are_clamped_or_rejected() {

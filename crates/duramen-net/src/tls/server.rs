@@ -121,6 +121,7 @@ impl TlsServer {
         let config = match (self.role, alpn) {
             (Role::Peers, _) => &trust.peers,
             (Role::Clients, Alpn::Http2) => &trust.http2_clients,
+            (Role::Clients, Alpn::Both) => &trust.mixed_clients,
             (Role::Clients, Alpn::None) => &trust.other_clients,
         };
         let handshake = TlsAcceptor::from(Arc::clone(config)).accept(socket).into_fallible();

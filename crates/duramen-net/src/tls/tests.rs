@@ -261,7 +261,7 @@ async fn only_grpc_listeners_select_http2_and_no_session_is_resumed() {
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         let config = Arc::new(config);
         let http2 = (Alpn::Http2, Some(client::HTTP2));
-        for (alpn, expected) in [http2, http2, (Alpn::None, None)] {
+        for (alpn, expected) in [http2, http2, (Alpn::Both, http2.1), (Alpn::None, None)] {
             let accepting = async {
                 let (socket, peer) = listener.accept().await?;
                 node.tls.clients().accept_with(socket, peer, alpn).await?.0.shutdown().await

@@ -122,6 +122,7 @@ pub(super) struct Trust {
     pub(super) outgoing: Arc<ClientConfig>,
     pub(super) peers: Arc<ServerConfig>,
     pub(super) http2_clients: Arc<ServerConfig>,
+    pub(super) mixed_clients: Arc<ServerConfig>,
     pub(super) other_clients: Arc<ServerConfig>,
     /// Trusts only the CAs of the cluster.
     pub(super) node_verifier: Arc<dyn ClientCertVerifier>,
@@ -168,9 +169,10 @@ impl Trust {
             own_check,
             expires_at_ms,
             outgoing: Arc::new(outgoing),
-            peers: server_config(&identity, &node_verifier, Some(HTTP2))?,
-            http2_clients: server_config(&identity, &client_verifier, Some(HTTP2))?,
-            other_clients: server_config(&identity, &client_verifier, None)?,
+            peers: server_config(&identity, &node_verifier, &[HTTP2])?,
+            http2_clients: server_config(&identity, &client_verifier, &[HTTP2])?,
+            mixed_clients: server_config(&identity, &client_verifier, &[HTTP2, b"http/1.1"])?,
+            other_clients: server_config(&identity, &client_verifier, &[])?,
             node_verifier,
             client_verifier,
         })
@@ -231,14 +233,14 @@ fn check_own(
 fn server_config(
     identity: &Arc<SingleCertAndKey>,
     verifier: &Arc<dyn ClientCertVerifier>,
-    protocol: Option<&[u8]>,
+    protocols: &[&[u8]],
 ) -> Result<Arc<ServerConfig>, TlsError> {
     let mut config = ServerConfig::builder_with_provider(pem::provider())
         .with_safe_default_protocol_versions()
         .map_err(TlsError::invalid("TLS"))?
         .with_client_cert_verifier(Arc::clone(verifier))
         .with_cert_resolver(identity.clone());
-    config.alpn_protocols.extend(protocol.map(<[u8]>::to_vec));
+    config.alpn_protocols.extend(protocols.iter().map(|it| it.to_vec()));
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     Ok(Arc::new(config))
