@@ -79,12 +79,13 @@ impl State {
             let group = self.group(&advance.group).ok_or(Refusal::UnknownGroup)?;
             return Err(Refusal::GroupChanged { fence: group.fence });
         }
-        self.stage(&Stage {
+        let stage = Stage {
             transaction: transaction.clone(),
             group: advance.group.clone(),
             committer: None,
             offsets: advance.offsets.iter().map(|it| it.to_commit()).collect(),
-        })
+        };
+        self.stage(&stage, self.staged.next_order())
     }
 
     /// Returns `true` if an advance can be committed, and `false` if it is already committed.

@@ -47,7 +47,9 @@ impl Command {
                 | TransactionChange::Coordinate(_, duramen_transaction::Action::Open { .. }),
             ) => FeatureLevel::SIX,
             Change::Transaction(
-                TransactionChange::StageAdvance(..) | TransactionChange::ExclusiveAdvance(..),
+                TransactionChange::StageAdvance(..)
+                | TransactionChange::ExclusiveAdvance(..)
+                | TransactionChange::StageInOrder(_),
             ) => FeatureLevel::FOURTEEN,
             Change::Transaction(_) => FeatureLevel::FIVE,
             Change::Group { .. } | Change::ForgetTopics { .. } => FeatureLevel::BASE,

@@ -33,6 +33,8 @@ const VERSION: u8 = 1;
 const VERSION_CLASSIC: u8 = 2;
 /// The version of snapshots with transactions. They need feature level 5.
 const VERSION_TRANSACTIONS: u8 = 3;
+/// The version of snapshots with the order of staged offsets. They need feature level 14.
+const VERSION_ORDERS: u8 = 4;
 
 fn begin() -> Writer {
     begin_version(VERSION)
@@ -56,7 +58,7 @@ use read_foreign;
 fn open(bytes: &[u8]) -> Result<Reader<'_>, DecodeError> {
     let mut from = Reader::new(bytes);
     match from.byte()? {
-        VERSION | VERSION_CLASSIC | VERSION_TRANSACTIONS => Ok(from),
+        VERSION..=VERSION_ORDERS => Ok(from),
         found => Err(DecodeError::UnknownVersion { found }),
     }
 }

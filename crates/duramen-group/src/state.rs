@@ -45,7 +45,10 @@ impl State {
         self.clock = self.clock.max(command.at);
         match &command.change {
             Change::Group { group, action } => match self.execute(group, action) {
-                Ok((outcome, effects)) => Applied { outcome, effects },
+                Ok((outcome, effects)) => {
+                    self.supersede_staged(group, action, &outcome);
+                    Applied { outcome, effects }
+                }
                 Err(refusal) => Applied { outcome: Outcome::Refused(refusal), effects: Vec::new() },
             },
             Change::Transaction(change) => Applied {

@@ -1,16 +1,17 @@
 //! A shard's part in transactions: it coordinates transactional ids, and holds the offsets of open
 //! transactions until their verdict.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use duramen_transaction::{
     Action, Coordinator, Reply, StagedOffset, StagedOffsets, Transaction, TransactionError,
     TransactionalId, Verdict,
 };
-use duramen_types::Timestamp;
+use duramen_types::{Offset, Timestamp};
 
 use crate::advance::Advance;
-use crate::command::{Committer, OffsetCommit};
+use crate::command::{Action as GroupAction, Committer, OffsetCommit};
 use crate::group::{Context, Group, Size};
 use crate::limits::{GROUPS_MAX, SMALL_WORK_ITEMS};
 use crate::name::GroupName;
@@ -35,6 +36,8 @@ pub enum TransactionChange {
     StageAdvance(Box<Advance>, Transaction),
     /// Like `Advance`, but fails while a transaction has staged offsets of its partitions.
     ExclusiveAdvance(Box<Advance>, Option<Transaction>),
+    /// Like `Stage`, but a later write to a partition's offset supersedes the staged one.
+    StageInOrder(Box<Stage>),
 }
 
 /// Offsets that a transaction commits for a group.
@@ -76,7 +79,11 @@ impl State {
                 );
             }
             TransactionChange::Stage(stage) => {
-                return self.stage(stage).unwrap_or_else(Outcome::Refused);
+                return self.stage(stage, 0).unwrap_or_else(Outcome::Refused);
+            }
+            TransactionChange::StageInOrder(stage) => {
+                let order = self.staged.next_order();
+                return self.stage(stage, order).unwrap_or_else(Outcome::Refused);
             }
             TransactionChange::Advance(advance, transaction) => {
                 return self.advance(advance, transaction.as_ref(), at);
@@ -98,7 +105,7 @@ impl State {
         Outcome::Transaction(Ok(Reply::Done))
     }
 
-    pub(crate) fn stage(&mut self, stage: &Stage) -> Result<Outcome, Refusal> {
+    pub(crate) fn stage(&mut self, stage: &Stage, order: u64) -> Result<Outcome, Refusal> {
         let Stage { transaction, group: name, committer, offsets } = stage;
         let context = Context::new(name, self.clock, LIMIT.less(self.size));
         match self.group(name) {
@@ -110,7 +117,7 @@ impl State {
         }
         let offsets = offsets.iter().cloned().map(|commit| {
             let OffsetCommit { partition, offset, leader_epoch, metadata } = commit;
-            (partition, StagedOffset { offset, leader_epoch, metadata })
+            (partition, StagedOffset { offset, leader_epoch, metadata, order })
         });
         let staged =
             Arc::make_mut(&mut self.staged).stage(transaction, name.as_str(), offsets.collect());
@@ -122,6 +129,9 @@ impl State {
     fn end_transaction(&mut self, transaction: &Transaction, verdict: Verdict) {
         let staged = Arc::make_mut(&mut self.staged).end(transaction);
         for (name, offsets) in staged.into_iter().filter(|_| verdict == Verdict::Commit) {
+            self.staged.supersede(&name, |partition, other| {
+                offsets.get(&partition).is_some_and(|own| other.order < own.order)
+            });
             let Some(name) = GroupName::new(&name) else { continue };
             let group = self.groups.entry(name).or_insert_with_key(|name| {
                 self.size = self.size.plus(Size::of_name(name));
@@ -129,7 +139,7 @@ impl State {
                 Arc::new(Group::after(epoch.next(), fence.next(), self.clock))
             });
             let (before, group) = (group.size(), Arc::make_mut(group));
-            for (partition, StagedOffset { offset, leader_epoch, metadata }) in offsets {
+            for (partition, StagedOffset { offset, leader_epoch, metadata, .. }) in offsets {
                 group
                     .offsets
                     .set(&OffsetCommit { partition, offset, leader_epoch, metadata }, self.clock);
@@ -137,6 +147,46 @@ impl State {
             group.idle_since = self.clock;
             self.size = self.size.less(before).plus(group.size());
         }
+    }
+
+    /// Removes the staged offsets that an executed action has superseded. As in Kafka, the last
+    /// write counts, and a transaction writes its offsets when it stages them.
+    pub(crate) fn supersede_staged(
+        &mut self,
+        name: &GroupName,
+        action: &GroupAction,
+        outcome: &Outcome,
+    ) {
+        if self.staged.open().next().is_none() {
+            return;
+        }
+        // Each partition has the highest staged offset that the action supersedes.
+        let any = Offset::new(u64::MAX);
+        let mut written: BTreeMap<_, _> = match action {
+            // These committers never lower an offset. A lower commit would otherwise make a pipeline
+            // repeat the records whose outputs the transaction stores.
+            GroupAction::Commit {
+                committer: Committer::Member { .. } | Committer::Standalone { .. },
+                offsets,
+            } => offsets.iter().map(|it| (it.partition, it.offset)).collect(),
+            GroupAction::Commit { offsets, .. } | GroupAction::Reset { offsets, .. } => {
+                offsets.iter().map(|it| (it.partition, any)).collect()
+            }
+            GroupAction::ClearOffsets { partitions, .. }
+            | GroupAction::DeleteOffsets { partitions } => {
+                partitions.iter().map(|it| (*it, any)).collect()
+            }
+            GroupAction::Delete => return self.staged.supersede(name.as_str(), |_, _| true),
+            _ => return,
+        };
+        if let Outcome::Committed { refused } | Outcome::OffsetsDeleted { refused } = outcome {
+            for (partition, _) in refused {
+                written.remove(partition);
+            }
+        }
+        self.staged.supersede(name.as_str(), |partition, staged| {
+            written.get(&partition).is_some_and(|highest| staged.offset <= *highest)
+        });
     }
 
     /// Whether a change has to copy a large table that a snapshot shares.
@@ -152,6 +202,7 @@ impl State {
             }
             // An offset has about 64 bytes.
             TransactionChange::Stage(_)
+            | TransactionChange::StageInOrder(_)
             | TransactionChange::StageAdvance(..)
             | TransactionChange::End(..) => {
                 Arc::strong_count(&self.staged) > 1 && self.staged.bytes() / 64 > SMALL_WORK_ITEMS
@@ -168,7 +219,7 @@ impl State {
 #[cfg(test)]
 pub(crate) mod tests {
     use duramen_transaction::Producer;
-    use duramen_types::{Offset, ProducerEpoch, ProducerId};
+    use duramen_types::{FeatureLevel, ProducerEpoch, ProducerId};
 
     use super::*;
     use crate::command::{self, Change, Command};
@@ -223,6 +274,102 @@ pub(crate) mod tests {
             Outcome::Transaction(Err(TransactionError::NotOpen))
         );
         assert_eq!((committed(&state), state.staged().pending("g").count()), (Some(1), 0));
+    }
+
+    fn offsets(offset: u64) -> Vec<OffsetCommit> {
+        let (partition, offset) = (at(1, 0), Offset::new(offset));
+        vec![OffsetCommit { partition, offset, leader_epoch: None, metadata: "".into() }]
+    }
+
+    /// Returns the first transaction of the producer whose id is the offset that it stages.
+    fn staging(offset: u64) -> Box<Stage> {
+        let producer = Producer { id: ProducerId::new(offset), epoch: ProducerEpoch::ZERO };
+        let transaction = Transaction { producer, ..transaction(1) };
+        Box::new(Stage { transaction, group: name(), committer: None, offsets: offsets(offset) })
+    }
+
+    fn ending(offset: u64, verdict: Verdict) -> Change {
+        Change::Transaction(TransactionChange::End(staging(offset).transaction, verdict))
+    }
+
+    #[test]
+    fn later_write_supersedes_a_staged_offset_only_after_the_new_command() {
+        let (kafka, native) =
+            (Committer::Classic { generation: None }, Committer::Standalone { fence: None });
+        let commit = |committer: &Committer, offset| GroupAction::Commit {
+            committer: committer.clone(),
+            offsets: offsets(offset),
+        };
+        let mut too_long = offsets(20);
+        too_long[0].metadata = "m".repeat(crate::limits::OFFSET_METADATA_BYTES_MAX + 1).into();
+        let partitions = || vec![at(1, 0)];
+        let cases = [
+            (commit(&kafka, 20), Some(20)),
+            (commit(&kafka, 7), Some(7)),
+            (commit(&native, 20), Some(20)),
+            (commit(&native, 7), Some(10)),
+            (commit(&Committer::Classic { generation: Some(3) }, 20), Some(10)),
+            (GroupAction::Commit { committer: kafka.clone(), offsets: too_long }, Some(10)),
+            (GroupAction::Reset { fence: None, offsets: offsets(2) }, Some(2)),
+            (
+                GroupAction::ClearOffsets { committer: kafka.clone(), partitions: partitions() },
+                None,
+            ),
+            (GroupAction::DeleteOffsets { partitions: partitions() }, None),
+            (GroupAction::DeleteOffsets { partitions: vec![at(1, 1)] }, Some(10)),
+            (GroupAction::Delete, None),
+            (GroupAction::Retire { idle_ms: 0 }, Some(10)),
+        ];
+        for (action, expected) in cases {
+            let (old, new) = (TransactionChange::Stage, TransactionChange::StageInOrder);
+            for (stage, expected) in [(old(staging(10)), Some(10)), (new(staging(10)), expected)] {
+                let mut state = State::default();
+                run(&mut state, Change::Group { group: name(), action: commit(&kafka, 5) });
+                assert_eq!(run(&mut state, Change::Transaction(stage.clone())), DONE);
+                run(&mut state, Change::Group { group: name(), action: action.clone() });
+                run(&mut state, ending(10, Verdict::Commit));
+                assert_eq!(committed(&state), expected, "{stage:?} {action:?}");
+                assert_eq!(state.staged().bytes(), 0);
+            }
+        }
+    }
+
+    #[test]
+    fn of_two_committed_transactions_the_one_that_staged_last_counts() {
+        use Verdict::{Abort, Commit};
+        for (ends, expected) in [
+            ([(20, Commit), (10, Commit)], 10),
+            ([(10, Commit), (20, Commit)], 10),
+            ([(10, Abort), (20, Commit)], 20),
+        ] {
+            let mut state = State::default();
+            for offset in [20, 10] {
+                let change = TransactionChange::StageInOrder(staging(offset));
+                run(&mut state, Change::Transaction(change));
+            }
+            for (offset, verdict) in ends {
+                run(&mut state, ending(offset, verdict));
+            }
+            assert_eq!(committed(&state), Some(expected), "{ends:?}");
+        }
+    }
+
+    #[test]
+    fn order_needs_level_14_and_only_adds_to_the_formats() {
+        let [old, new] = [TransactionChange::Stage, TransactionChange::StageInOrder].map(|kind| {
+            let change = Change::Transaction(kind(staging(10)));
+            let command = Command { at: Timestamp::from_millis(0), change };
+            let mut state = State::default();
+            state.apply(&command);
+            (command.needs(), command.encode()[..3].to_vec(), state.encode())
+        });
+        assert_eq!((old.0, &old.1[..], old.2[0]), (FeatureLevel::FIVE, &[2, 0, 29][..], 3));
+        assert_eq!((new.0, &new.1[..]), (FeatureLevel::FOURTEEN, &[2, 0, 35][..]));
+        let snapshot = |orders: &[u8]| [&[4], &old.2[1..], orders].concat();
+        assert_eq!(new.2, snapshot(&[3, 1, 1, 1]));
+        for unfit in [&[3, 1, 1, 2][..], &[2, 1, 0], &[4, 1, 2, 1, 1], &[3, 0, 1, 0]] {
+            State::decode(&snapshot(unfit)).unwrap_err();
+        }
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The offsets that open transactions will commit for the groups of a shard.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use duramen_types::{Offset, Term, TopicPartition};
 use serde::{Deserialize, Serialize};
@@ -19,6 +20,10 @@ pub struct StagedOffset {
     pub leader_epoch: Option<Term>,
     /// Additional data from the client.
     pub metadata: Box<str>,
+    /// Its place among the staged offsets of the shard, from [`StagedOffsets::next_order`]. Below
+    /// feature level 14 it is 0, and nothing supersedes the offset. Snapshots store it separately.
+    #[serde(skip)]
+    pub order: u64,
 }
 
 type Offsets = BTreeMap<TopicPartition, StagedOffset>;
@@ -31,6 +36,8 @@ type Writes = BTreeMap<Box<str>, Offsets>;
 pub struct StagedOffsets {
     participant: Participant<Writes>,
     bytes: usize,
+    /// The highest order of any offset so far.
+    last_order: u64,
 }
 
 impl Serialize for StagedOffsets {
@@ -43,7 +50,7 @@ impl From<Participant<Writes>> for StagedOffsets {
     fn from(participant: Participant<Writes>) -> Self {
         let groups = participant.open.values().flat_map(|(_, writes)| writes);
         let bytes = groups.map(|(group, offsets)| bytes_of(group, offsets)).sum();
-        Self { participant, bytes }
+        Self { participant, bytes, last_order: 0 }
     }
 }
 
@@ -63,6 +70,7 @@ impl StagedOffsets {
         }
         let writes = self.participant.begin(transaction)?;
         self.bytes -= writes.get(group).map_or(0, |staged| bytes_of(group, staged));
+        self.last_order = offsets.values().map(|it| it.order).fold(self.last_order, u64::max);
         let staged = writes.entry(group.into()).or_default();
         staged.extend(offsets);
         self.bytes += bytes_of(group, staged);
@@ -74,6 +82,55 @@ impl StagedOffsets {
         let writes = self.participant.end(transaction).unwrap_or_default();
         self.bytes -= writes.iter().map(|(group, offsets)| bytes_of(group, offsets)).sum::<usize>();
         writes
+    }
+
+    /// Returns the order of the offsets that are staged next.
+    #[must_use]
+    pub const fn next_order(&self) -> u64 {
+        self.last_order.saturating_add(1)
+    }
+
+    /// Removes the offsets of a group that a later write has superseded. Copies a shared table only
+    /// if there are any.
+    pub fn supersede(
+        self: &mut Arc<Self>,
+        group: &str,
+        is_older: impl Fn(TopicPartition, &StagedOffset) -> bool,
+    ) {
+        let is_superseded = |partition, it: &StagedOffset| it.order > 0 && is_older(partition, it);
+        let of_group = self.participant.open.values().filter_map(|(_, it)| it.get(group));
+        if !of_group.flatten().any(|(partition, it)| is_superseded(*partition, it)) {
+            return;
+        }
+        let own = Arc::make_mut(self);
+        for (_, writes) in own.participant.open.values_mut() {
+            let Some(offsets) = writes.get_mut(group) else { continue };
+            own.bytes -= bytes_of(group, offsets);
+            offsets.retain(|partition, it| !is_superseded(*partition, it));
+            if offsets.is_empty() {
+                writes.remove(group);
+            } else {
+                own.bytes += bytes_of(group, offsets);
+            }
+        }
+    }
+
+    /// Returns the highest order so far and then that of each offset, unless all of them are 0.
+    #[must_use]
+    pub fn orders(&self) -> Option<(u64, Vec<u64>)> {
+        let offsets = self.all().flat_map(|(.., offsets)| offsets.values());
+        (self.last_order > 0).then(|| (self.last_order, offsets.map(|it| it.order).collect()))
+    }
+
+    /// Restores the result of [`Self::orders`]. Returns `None` if it does not fit the offsets.
+    #[must_use]
+    pub fn with_orders(mut self, (last_order, orders): (u64, Vec<u64>)) -> Option<Self> {
+        let mut orders = orders.into_iter();
+        let groups = self.participant.open.values_mut().flat_map(|(_, it)| it.values_mut());
+        for offset in groups.flat_map(BTreeMap::values_mut) {
+            offset.order = orders.next().filter(|it| *it <= last_order)?;
+        }
+        (orders.len() == 0 && last_order > 0).then_some(Self { last_order, ..self })
     }
 
     /// Returns the open transactions.

@@ -162,15 +162,18 @@ fn transactions(group: GroupName, offsets: Vec<OffsetCommit>) -> impl Iterator<I
         member: MemberId::new("m").expect("the id is valid"),
         offsets: offsets.iter().map(offset).collect(),
     };
+    let stage =
+        Box::new(Stage { transaction: transaction.clone(), group, committer: None, offsets });
     let changes = [
         TransactionChange::ExclusiveAdvance(Box::new(advance.clone()), None),
         TransactionChange::StageAdvance(Box::new(advance.clone()), transaction.clone()),
-        TransactionChange::Advance(Box::new(advance), Some(transaction.clone())),
+        TransactionChange::Advance(Box::new(advance), Some(transaction)),
         TransactionChange::FenceAll,
         TransactionChange::End(super::transaction::transaction(0), txn::Verdict::Commit),
         TransactionChange::Coordinate(id.clone(), init),
         TransactionChange::Coordinate(id, txn::Action::Add { producer, participants }),
-        TransactionChange::Stage(Box::new(Stage { transaction, group, committer: None, offsets })),
+        TransactionChange::Stage(stage.clone()),
+        TransactionChange::StageInOrder(stage),
     ];
     changes
         .into_iter()

@@ -9,6 +9,9 @@ use duramen_client::{Offset, PartitionId};
 use duramen_tests::processes::{eventually, request};
 use duramen_types::NodeId;
 use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
+use kafka_protocol::messages::offset_commit_request::{
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
 use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestTopic;
 use kafka_protocol::messages::txn_offset_commit_request::{
     TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
@@ -269,6 +272,27 @@ async fn offsets_are_unstable_until_their_transaction_ends() {
         assert_eq!(stable_offset(&at).await, (UNSTABLE_OFFSET_COMMIT, -1));
         assert_eq!(writer.end(commits).await, 0);
         assert_eq!(stable_offset(&at).await, (0, 5));
+    }
+    cluster.passed();
+}
+
+#[tokio::test]
+async fn commit_after_staging_outlasts_the_transaction() {
+    let (cluster, at) = start(1).await;
+    let mut writer = Writer::new(&at, "one", true).await;
+    let partition = OffsetCommitRequestPartition::default().with_committed_offset(20);
+    let topic =
+        OffsetCommitRequestTopic::default().with_name(text(TOPIC)).with_partitions(vec![partition]);
+    let commit =
+        OffsetCommitRequest::default().with_group_id(text("readers")).with_topics(vec![topic]);
+    for (stages_again, expected) in [(false, 20), (true, 11)] {
+        assert_eq!(writer.stage(10).await, 0);
+        assert_eq!(call(&at, commit.clone(), 8).await.topics[0].partitions[0].error_code, 0);
+        if stages_again {
+            assert_eq!(writer.stage(11).await, 0);
+        }
+        assert_eq!(writer.end(true).await, 0);
+        assert_eq!(stable_offset(&at).await, (0, expected));
     }
     cluster.passed();
 }

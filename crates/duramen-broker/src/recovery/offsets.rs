@@ -40,12 +40,16 @@ pub(super) fn end_transactions(
     end: impl Fn(TopicPartition) -> Option<Offset>,
 ) -> Vec<Command> {
     let lowered = shard.staged().all().filter_map(|(transaction, group, offsets)| {
+        let group = GroupName::new(group)?;
         let offsets = offsets.iter().filter_map(|(&partition, staged)| {
-            let offset = end(partition).filter(|end| *end < staged.offset)?;
+            // Lowering the committed offset supersedes the staged one, so that is staged again.
+            let committed = shard.group(&group).and_then(|it| it.committed(partition));
+            let highest = committed.map_or(staged.offset, |it| it.offset.max(staged.offset));
+            let offset = end(partition).filter(|end| *end < highest)?.min(staged.offset);
             Some(OffsetCommit { partition, offset, leader_epoch: None, metadata: "".into() })
         });
         let (transaction, offsets) = (transaction.clone(), offsets.collect());
-        let stage = Stage { transaction, group: GroupName::new(group)?, committer: None, offsets };
+        let stage = Stage { transaction, group, committer: None, offsets };
         (!stage.offsets.is_empty()).then(|| TransactionChange::Stage(Box::new(stage)))
     });
     // A cluster below feature level 5 has no transactional ids.

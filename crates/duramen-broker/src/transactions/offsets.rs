@@ -41,8 +41,7 @@ impl Transactions {
             (None, None, ..0) => None,
             _ => Some(shard.committer(term, group, sender)?),
         };
-        let stage = Box::new(Stage { transaction, group: group.clone(), committer, offsets });
-        shard.change_transaction(TransactionChange::Stage(stage)).await.map(drop)
+        stage(&shard, Stage { transaction, group: group.clone(), committer, offsets }).await
     }
 
     /// Like [`Self::stage_offsets`], for a consumer outside a group that has no members.
@@ -63,8 +62,7 @@ impl Transactions {
         let topics = offsets.iter().map(|it| it.partition.topic).collect();
         let (led, transaction) = self.join_group(session, membership, group, topics).await?;
         let committer = Some(Committer::Classic { generation: None });
-        let stage = Box::new(Stage { transaction, group: group.clone(), committer, offsets });
-        led.shard.change_transaction(TransactionChange::Stage(stage)).await.map(drop)
+        stage(&led.shard, Stage { transaction, group: group.clone(), committer, offsets }).await
     }
 
     /// Like [`Self::stage_offsets`], for a member that names the offsets which it replaces.
@@ -136,4 +134,13 @@ impl Transactions {
         let transaction = self.join(&led.local, membership, participant).await?;
         Ok((led, transaction))
     }
+}
+
+async fn stage(shard: &Shard, stage: Stage) -> Result<(), BrokerError> {
+    let change = if shard.require(FeatureLevel::FOURTEEN).is_ok() {
+        TransactionChange::StageInOrder(Box::new(stage))
+    } else {
+        TransactionChange::Stage(Box::new(stage))
+    };
+    shard.change_transaction(change).await.map(drop)
 }

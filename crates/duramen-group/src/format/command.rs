@@ -43,6 +43,7 @@ const FENCE_ALL: u8 = 31;
 const ADVANCE: u8 = 32;
 const STAGE_ADVANCE: u8 = 33;
 const EXCLUSIVE_ADVANCE: u8 = 34;
+const STAGE_IN_ORDER: u8 = 35;
 
 impl Command {
     /// Encodes the command for the log.
@@ -80,7 +81,7 @@ impl Command {
                 Change::ForgetTopics { index, topics }
             }
             CORRECT_CLOCK => Change::CorrectClock,
-            kind @ COORDINATE..=EXCLUSIVE_ADVANCE => {
+            kind @ COORDINATE..=STAGE_IN_ORDER => {
                 Change::Transaction(read_transaction(&mut from, kind)?)
             }
             kind => {
@@ -101,10 +102,11 @@ fn write_transaction(to: &mut Writer, change: &TransactionChange) {
         }
         TransactionChange::Stage(stage) => {
             to.byte(STAGE);
-            to.blob(&encode(&stage.transaction));
-            to.text(stage.group.as_str());
-            to.option(stage.committer.as_ref(), write_committer);
-            write_offsets(to, &stage.offsets);
+            write_stage(to, stage);
+        }
+        TransactionChange::StageInOrder(stage) => {
+            to.byte(STAGE_IN_ORDER);
+            write_stage(to, stage);
         }
         TransactionChange::End(transaction, verdict) => {
             to.byte(END_TRANSACTION);
@@ -135,12 +137,8 @@ fn read_transaction(from: &mut Reader<'_>, kind: u8) -> Result<TransactionChange
             let (id, action) = read_foreign!(from);
             TransactionChange::Coordinate(id, action)
         }
-        STAGE => TransactionChange::Stage(Box::new(Stage {
-            transaction: read_foreign!(from),
-            group: from.group()?,
-            committer: from.option(read_committer)?,
-            offsets: read_offsets(from)?,
-        })),
+        STAGE => TransactionChange::Stage(read_stage(from)?),
+        STAGE_IN_ORDER => TransactionChange::StageInOrder(read_stage(from)?),
         END_TRANSACTION => {
             let (transaction, verdict) = read_foreign!(from);
             TransactionChange::End(transaction, verdict)
@@ -159,6 +157,22 @@ fn read_transaction(from: &mut Reader<'_>, kind: u8) -> Result<TransactionChange
         }
         _ => TransactionChange::FenceAll,
     })
+}
+
+fn write_stage(to: &mut Writer, stage: &Stage) {
+    to.blob(&encode(&stage.transaction));
+    to.text(stage.group.as_str());
+    to.option(stage.committer.as_ref(), write_committer);
+    write_offsets(to, &stage.offsets);
+}
+
+fn read_stage(from: &mut Reader<'_>) -> Result<Box<Stage>, DecodeError> {
+    Ok(Box::new(Stage {
+        transaction: read_foreign!(from),
+        group: from.group()?,
+        committer: from.option(read_committer)?,
+        offsets: read_offsets(from)?,
+    }))
 }
 
 fn write_advance(to: &mut Writer, Advance { group, member, offsets }: &Advance) {

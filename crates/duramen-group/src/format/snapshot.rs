@@ -4,20 +4,21 @@
 //! target assignment, holdings and offsets. The target assignment and the holdings refer to a
 //! member by its position in the list of members. In version 2, each group ends with 0, with 1 and
 //! its generation, or with 2 and the name of its assignor. Version 3 is version 2, followed by the
-//! transactional ids and the offsets of open transactions.
+//! transactional ids and the offsets of open transactions. Version 4 adds the order of those offsets.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
+use duramen_transaction::StagedOffsets;
 use duramen_types::{Offset, Term, TopicPartition};
 
 use super::generation::{read_generation, write_generation};
 use super::wire::{Reader, Writer};
 use super::{
-    VERSION, VERSION_CLASSIC, VERSION_TRANSACTIONS, begin_version, open, read_foreign,
-    read_partitions, read_resolution, read_subscription, write_partitions, write_resolution,
-    write_subscription,
+    VERSION, VERSION_CLASSIC, VERSION_ORDERS, VERSION_TRANSACTIONS, begin_version, open,
+    read_foreign, read_partitions, read_resolution, read_subscription, write_partitions,
+    write_resolution, write_subscription,
 };
 use crate::epoch::{GroupEpoch, MemberEpoch};
 use crate::error::DecodeError;
@@ -41,7 +42,9 @@ impl State {
     pub fn encode_to(&self, out: &mut dyn io::Write) -> io::Result<()> {
         let is_classic =
             self.groups.values().any(|it| it.classic.is_some() || it.assignor.is_some());
+        let orders = self.staged.orders();
         let version = match (self.has_transactions(), is_classic) {
+            _ if orders.is_some() => VERSION_ORDERS,
             (true, _) => VERSION_TRANSACTIONS,
             (false, true) => VERSION_CLASSIC,
             (false, false) => VERSION,
@@ -58,8 +61,11 @@ impl State {
                 write_protocol(&mut to, group);
             }
         }
-        if version == VERSION_TRANSACTIONS {
+        if version >= VERSION_TRANSACTIONS {
             to.blob(&duramen_transaction::format::encode(&(&*self.coordinator, &*self.staged)));
+        }
+        if let Some(orders) = orders {
+            to.blob(&duramen_transaction::format::encode(&orders));
         }
         out.write_all(&to.finish())
     }
@@ -96,8 +102,12 @@ impl State {
                 return Err(DecodeError::Field { field: "group" });
             }
         }
-        if bytes.first() == Some(&VERSION_TRANSACTIONS) {
-            let (coordinator, staged) = read_foreign!(from);
+        if bytes.first() >= Some(&VERSION_TRANSACTIONS) {
+            let (coordinator, mut staged): (_, StagedOffsets) = read_foreign!(from);
+            if bytes.first() == Some(&VERSION_ORDERS) {
+                let ordered = staged.with_orders(read_foreign!(from));
+                staged = ordered.ok_or(DecodeError::Field { field: "orders" })?;
+            }
             (state.coordinator, state.staged) = (Arc::new(coordinator), Arc::new(staged));
         }
         from.finish()?;

@@ -298,7 +298,7 @@ fn outcomes_survive_a_round_trip_and_have_a_description() {
 
 #[test]
 fn later_versions_and_unknown_kinds_are_rejected() {
-    assert_eq!(Command::decode(&[4]), Err(DecodeError::UnknownVersion { found: 4 }));
+    assert_eq!(Command::decode(&[5]), Err(DecodeError::UnknownVersion { found: 5 }));
     assert_eq!(State::decode(&[]), Err(DecodeError::Truncated));
     let unknown = Outcome::decode(&[1, 99]);
     assert_eq!(unknown, Err(DecodeError::Unknown { what: "outcome", found: 99 }));

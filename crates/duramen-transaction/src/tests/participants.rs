@@ -76,7 +76,11 @@ fn staged_offsets_are_limited_and_end_with_their_transaction() {
     let (mut staged, first) = (StagedOffsets::default(), transaction(1, 1));
     let offsets = |number, bytes| {
         let metadata = "x".repeat(bytes).into();
-        [(partition(number), StagedOffset { offset: at(9), leader_epoch: None, metadata })].into()
+        [(
+            partition(number),
+            StagedOffset { offset: at(9), leader_epoch: None, metadata, order: 0 },
+        )]
+        .into()
     };
     let largest = limits::STAGED_BYTES_MAX - 129;
     assert_eq!(staged.stage(&first, "g", offsets(0, largest + 1)), Err(Full));

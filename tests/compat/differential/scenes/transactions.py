@@ -1,6 +1,6 @@
 """Transactions and their coordinator."""
 
-from differential.scenes.groups import committed
+from differential.scenes.groups import commit, committed
 from differential.stage import INT_MAX, LONG_MAX, codes, is_fine, only, until
 from differential.wire import TRANSACTIONAL, batch
 
@@ -58,3 +58,40 @@ def transaction(s):
     yield "init again", init(s)
     for version in (1, 3):
         yield f"fenced, version {version}", call(s, "EndTxn", version, **own, committed=True)
+
+
+def order_of_offsets(s):
+    s.create()
+    other = f"{s.name}-other"
+
+    def begin(name, group, offset):
+        """Stages an offset. Returns a function that ends the transaction."""
+        producer = s.coordinate(name, "InitProducerId", 4, key_type=1, transactional_id=name, transaction_timeout_ms=60_000)
+        own = {"transactional_id": name, "producer_id": producer["producer_id"], "producer_epoch": producer["producer_epoch"]}
+        assert is_fine(s.coordinate(name, "AddOffsetsToTxn", 3, key_type=1, **own, group_id=group))
+        topics = [{"name": s.name, "partitions": [{"committed_offset": offset}]}]
+        assert is_fine(s.coordinate(group, "TxnOffsetCommit", 3, **own, group_id=group, topics=topics))
+
+        def end(commits):
+            assert is_fine(s.coordinate(name, "EndTxn", 3, key_type=1, **own, committed=commits))
+            # This waits until the verdict has reached the group.
+            s.coordinate(name, "InitProducerId", 4, key_type=1, transactional_id=name, transaction_timeout_ms=60_000)
+
+        return end
+
+    topics = [{"name": s.name, "partitions": [{"partition_index": 0}]}]
+    writes = {
+        "higher commit": lambda group: commit(s, group, partition={"committed_offset": 20}),
+        "lower commit": lambda group: commit(s, group, partition={"committed_offset": 7}),
+        "deleted offset": lambda group: s.coordinate(group, "OffsetDelete", 0, group_id=group, topics=topics),
+        "deleted group": lambda group: s.coordinate(group, "DeleteGroups", 2, groups_names=[group]),
+        "committed transaction": lambda group: begin(other, group, 8)(True),
+        "aborted transaction": lambda group: begin(other, group, 8)(False),
+    }
+    for number, (label, write) in enumerate(writes.items()):
+        group = f"{s.name}-{number}"
+        assert is_fine(commit(s, group))
+        end = begin(s.name, group, 10)
+        assert is_fine(write(group) or {})
+        end(True)
+        yield f"{label} after staging", committed(s, group, require_stable=True)
