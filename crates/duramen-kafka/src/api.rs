@@ -96,6 +96,7 @@ apis! {
     ShareFetch = 78, 1..=2, flexible 0;
     ShareAcknowledge = 79, 1..=2, flexible 0;
     DescribeShareGroupOffsets = 90, 0..=1, flexible 0;
+    AlterShareGroupOffsets = 91, 0..=0, flexible 0;
 }
 
 impl Api {

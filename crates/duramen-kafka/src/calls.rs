@@ -110,6 +110,7 @@ pub(crate) fn answer<'a>(
         Api::ShareFetch => call!(share::deliveries::fetch),
         Api::ShareAcknowledge => call!(share::deliveries::acknowledge),
         Api::DescribeShareGroupOffsets => call!(share::admin::describe_offsets),
+        Api::AlterShareGroupOffsets => call!(share::reset::alter_offsets),
         Api::AddPartitionsToTxn => call!(transactions::add_partitions),
         Api::AddOffsetsToTxn => call!(transactions::add_offsets),
         Api::EndTxn => call!(transactions::end),

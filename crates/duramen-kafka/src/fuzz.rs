@@ -75,6 +75,7 @@ requests! {
     ShareFetch: ShareFetchRequest,
     ShareAcknowledge: ShareAcknowledgeRequest,
     DescribeShareGroupOffsets: DescribeShareGroupOffsetsRequest,
+    AlterShareGroupOffsets: AlterShareGroupOffsetsRequest,
     AddPartitionsToTxn: AddPartitionsToTxnRequest,
     AddOffsetsToTxn: AddOffsetsToTxnRequest,
     EndTxn: EndTxnRequest,

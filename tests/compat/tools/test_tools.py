@@ -84,6 +84,16 @@ def test_records_and_groups(tool, name, protocol):
     assert "successful" in groups(f"--group {name} --delete")
 
 
+def test_offsets_of_a_share_group_are_reset(tool, name):
+    groups = functools.partial(tool, "consumer.group.ShareGroupCommand")
+    tool("ConsoleProducer", f"--topic {name}", text="a\nb\nc\n")
+    for place, lag in [("earliest", 3), ("latest", 0)]:
+        groups(f"--group {name} --reset-offsets --topic {name} --to-{place} --execute")
+        rows = [line.split() for line in groups(f"--group {name} --describe").splitlines()]
+        lags = [int(row[-1]) for row in rows if row[:1] == [name]]
+        assert (len(lags), sum(lags)) == (2, lag)
+
+
 def test_reassignment(tool, name, tmp_path):
     topic, plan = f"{name}-moved", tmp_path / "plan.json"
     tool("TopicCommand", f"--create --topic {topic} --replica-assignment 1")

@@ -1,6 +1,9 @@
 //! Share groups. `tests/compat/java` tests version 2 of the messages, which `kafka-protocol` lacks.
 
 use duramen_tests::processes::{Cluster, eventually};
+use kafka_protocol::messages::alter_share_group_offsets_request::{
+    AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
+};
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup;
 use kafka_protocol::messages::share_acknowledge_request::{
@@ -139,6 +142,61 @@ async fn start_offset(wire: &mut Wire) -> Option<i64> {
     let request =
         DescribeShareGroupOffsetsRequest::default().with_groups(vec![group.with_topics(None)]);
     Some(wire.call(request, 0).await.unwrap().groups[0].topics.first()?.partitions[0].start_offset)
+}
+
+/// Sets start offsets. Returns the error code of each partition, or else that of the request.
+async fn alter(wire: &mut Wire, starts: &[(&'static str, i32, i64)]) -> Result<Vec<i16>, i16> {
+    let topics = starts.chunk_by(|one, next| one.0 == next.0).map(|starts| {
+        let partitions = starts.iter().map(|&(_, index, offset)| {
+            let partition = AlterShareGroupOffsetsRequestPartition::default();
+            partition.with_partition_index(index).with_start_offset(offset)
+        });
+        let topic = AlterShareGroupOffsetsRequestTopic::default();
+        topic.with_topic_name(text(starts[0].0)).with_partitions(partitions.collect())
+    });
+    let request = AlterShareGroupOffsetsRequest::default().with_group_id(text(GROUP));
+    let answer = wire.call(request.with_topics(topics.collect()), 0).await.unwrap();
+    let codes = answer.responses.iter().flat_map(|it| &it.partitions).map(|it| it.error_code);
+    if answer.error_code == 0 { Ok(codes.collect()) } else { Err(answer.error_code) }
+}
+
+#[tokio::test]
+async fn offsets_of_a_group_without_members_move_in_both_directions() {
+    let (cluster, mut wire, topic) = group(1).await;
+    let mut session = Session::new(&wire, "a", &topic).await;
+    assert_eq!(session.fetch(10).await, [(0, 9, 1)]);
+    assert_eq!(session.acknowledge(&[(0, 5, &[ACCEPT]), (6, 9, &[RELEASE])]).await, 0);
+    assert_eq!(alter(&mut wire, &[(TOPIC, 0, 2)]).await, Err(68), "NON_EMPTY_GROUP");
+    wire.call(heartbeat("a", -1, &[]), 1).await.unwrap();
+    assert_eq!(alter(&mut wire, &[(TOPIC, 0, 2), (TOPIC, 0, 3)]).await, Err(INVALID_REQUEST));
+    for offset in [-1, 11, i64::MAX] {
+        let codes = alter(&mut wire, &[(TOPIC, 0, offset)]).await;
+        assert_eq!(codes, Ok(vec![1]), "OFFSET_OUT_OF_RANGE");
+    }
+    assert_eq!(start_offset(&mut wire).await, Some(6));
+    for offset in [10, 2] {
+        let starts = [(TOPIC, -1, 0), (TOPIC, 0, offset), (TOPIC, 1, 0), ("missing", 0, 0)];
+        assert_eq!(alter(&mut wire, &starts).await, Ok(vec![3, 0, 3, 3]));
+        assert_eq!(start_offset(&mut wire).await, Some(offset));
+    }
+    assert_eq!(session.fetch(10).await, [(2, 9, 1)]);
+    cluster.passed();
+}
+
+#[tokio::test]
+async fn offsets_can_be_set_before_the_first_member_joins() {
+    let (cluster, mut wire) = node().await;
+    assert_eq!(stored(wire.call(produce(batch(10, None), -1), 9).await.unwrap()).error_code, 0);
+    let set = async || match alter(&mut wire, &[(TOPIC, 0, 7)]).await {
+        Err(16) => Err("NOT_COORDINATOR".into()),
+        codes => Ok(codes),
+    };
+    assert_eq!(eventually("the group has a coordinator", set).await.unwrap(), Ok(vec![0]));
+    let joined = wire.call(heartbeat("a", 0, &[TOPIC]), 1).await.unwrap().assignment.unwrap();
+    let topic = FetchTopic::default().with_topic_id(joined.topic_partitions[0].topic_id);
+    let topic = topic.with_partitions(vec![FetchPartition::default()]);
+    assert_eq!(Session::new(&wire, "a", &topic).await.fetch(10).await, [(7, 9, 1)]);
+    cluster.passed();
 }
 
 #[tokio::test]

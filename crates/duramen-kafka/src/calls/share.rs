@@ -5,6 +5,7 @@
 pub(super) mod admin;
 pub(super) mod deliveries;
 pub(super) mod members;
+pub(super) mod reset;
 
 use std::collections::BTreeMap;
 

@@ -170,6 +170,7 @@ compare_all! {
     ShareFetch: ShareFetchRequest, ShareFetchResponse;
     ShareAcknowledge: ShareAcknowledgeRequest, ShareAcknowledgeResponse;
     DescribeShareGroupOffsets: DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse;
+    AlterShareGroupOffsets: AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse;
 }
 
 #[test]

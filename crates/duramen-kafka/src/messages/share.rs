@@ -178,4 +178,38 @@ messages! {
         error_code: i16,
         error_message: Option<String>,
     }
+
+    AlterShareGroupOffsetsRequest {
+        group_id: String,
+        topics: Vec<ShareStartTopic>,
+    }
+
+    ShareStartTopic {
+        topic_name: String,
+        partitions: Vec<ShareStart>,
+    }
+
+    ShareStart {
+        partition_index: i32,
+        start_offset: i64,
+    }
+
+    AlterShareGroupOffsetsResponse {
+        throttle_time_ms: i32,
+        error_code: i16,
+        error_message: Option<String>,
+        responses: Vec<AlteredShareTopic>,
+    }
+
+    AlteredShareTopic {
+        topic_name: String,
+        topic_id: TopicId,
+        partitions: Vec<AlteredSharePartition>,
+    }
+
+    AlteredSharePartition {
+        partition_index: i32,
+        error_code: i16,
+        error_message: Option<String>,
+    }
 }

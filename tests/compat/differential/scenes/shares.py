@@ -128,3 +128,27 @@ def share_deliveries(s):
     for label, (topic, index) in {"unknown topic": ("missing", 0), "unknown partition": (s.name, 1)}.items():
         yield f"offsets of an {label}", {"start": offsets(s, s.name, [{"topic_name": topic, "partitions": [index]}], 0).get("start_offset")}
     yield "lag", offsets(s, s.name, None)["lag"]
+
+
+def share_resets(s):
+    s.create()
+    for _ in range(3):
+        s.store(batch())
+
+    def alter(offset, topic=s.name, index=0, group=s.name):
+        topics = [{"topic_name": topic, "partitions": [{"partition_index": index, "start_offset": offset}]}]
+        answer = s.coordinate(group, "AlterShareGroupOffsets", 0, group_id=group, topics=topics)
+        return {"error_code": only(answer, "responses", "partitions")["error_code"]}
+
+    def start():
+        return {"start": offsets(s, s.name, None, 0).get("start_offset")}
+
+    yield "empty group id", alter(0, group="")
+    for label, offset in {"new group": 2, "back": 1}.items():
+        yield label, alter(offset) | start()
+    yield "unknown topic", alter(0, "missing")
+    yield "unknown partition", alter(0, index=1)
+    for offset in (-2, 1000):
+        yield f"offset {offset}", alter(offset, group=f"{s.name}{offset}")
+    join(s)
+    yield "with a member", alter(0) | start()

@@ -202,6 +202,9 @@ fn share_groups() -> Vec<Case> {
     let settle = request!(ShareAcknowledgeRequest:
         group_id = Some(text("jobs")), member_id = Some(text("one")), share_session_epoch = 1);
     let delete = request!(DeleteGroupsRequest: groups_names = vec![text("jobs")]);
+    let reset = request!(AlterShareGroupOffsetsRequest:
+        group_id = text("idle"), topics[topic_name = text("orders"), partitions[start_offset = 0]]);
+    let idle = Resource::Queue("idle");
     let describes = [(Describe, QUEUE), (Describe, TOPIC)];
     vec![
         case(1, &[(Read, QUEUE), (Create, QUEUE), (Read, TOPIC)], join.clone()),
@@ -213,6 +216,8 @@ fn share_groups() -> Vec<Case> {
         case(1, &[(Read, QUEUE)], open),
         case(1, &[(Read, QUEUE)], settle),
         case(2, &[(Delete, QUEUE)], delete).answers(68),
+        case(0, &[(Alter, idle), (Create, idle), (Read, TOPIC)], reset.clone()),
+        case(0, &[(Alter, idle), (Read, TOPIC)], reset),
     ]
 }
 
