@@ -152,6 +152,10 @@ fn is_wider(keyword: &str, reader: &Value, writer: &Value, types: Types) -> Opti
                 [reader, writer].map(|it| bound(&it["maximum"], &it["exclusiveMaximum"], -1.0));
             read <= written
         }
+        // The writer excludes whole types, and the reader only values of those.
+        "not" if written.as_object()?.keys().eq(["type"]) && read.get("$ref").is_none() => {
+            named_types(&read["type"]) & !named_types(&written["type"]) == 0
+        }
         "multipleOf" => {
             let ratio = written.as_f64()? / read.as_f64()?;
             (ratio - ratio.round()).abs() <= 4.0 * f64::EPSILON * ratio

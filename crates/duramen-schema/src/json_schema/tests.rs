@@ -43,6 +43,8 @@ const PAIRS: &str = "\
 'if':{},'then':{'$ref':'#/a'},'a':{'required':['b']} < 'if':{},'then':{'$ref':'#/a'},'a':{}
 'anyOf':[{'oneOf':[{'required':['a']}],'anyOf':[{'required':['b']}]}] = 'required':['a','b']
 'not':{'const':1} ! 'not':{'const':2}
+'not':{'type':'number'} < 'not':{'type':'integer'}
+'not':{'type':'number','minimum':1} ! 'not':{'type':'integer'}
 '$ref':'unregistered.json' < 'title':'a'
 '$ref':'#/$defs/a%20b','$defs':{'a b':{'type':'null'}} = 'type':'null'
 'items':{'$ref':'#'},'maxItems':1 < 'items':{'$ref':'#'},'maxItems':2";

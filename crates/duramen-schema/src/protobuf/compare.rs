@@ -1,25 +1,78 @@
 //! Decides whether one file can read the messages of another. Fields are matched by their numbers.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use prost_reflect::{Cardinality, FieldDescriptor, FileDescriptor, Kind, MessageDescriptor};
 
 use crate::limits::PROBLEMS_MAX;
 
+/// The written messages that are still to be compared.
+#[derive(Default)]
+struct Waiting {
+    /// Each has the name of the message that reads it.
+    messages: Vec<(String, MessageDescriptor)>,
+    /// The reader of each message that has moved to another package, and all these readers. A
+    /// message has only one such partner, which bounds the work.
+    moved: BTreeMap<String, String>,
+    moved_readers: BTreeSet<String>,
+}
+
+impl Waiting {
+    fn add_namesakes(&mut self, written: impl Iterator<Item = MessageDescriptor>) {
+        self.messages.extend(written.map(|it| (it.full_name().to_owned(), it)));
+    }
+
+    /// Returns whether one type can read the other. Messages are then compared later.
+    fn add_types(&mut self, read: &Kind, written: &Kind) -> bool {
+        let (Kind::Message(read), Kind::Message(written)) = (read, written) else {
+            return encoding(read) == encoding(written);
+        };
+        let fits = read.full_name() == written.full_name() || self.add_move(read, written);
+        if fits {
+            self.messages.push((read.full_name().to_owned(), written.clone()));
+        }
+        fits
+    }
+
+    /// Returns whether a message has only changed its package.
+    fn add_move(&mut self, read: &MessageDescriptor, written: &MessageDescriptor) -> bool {
+        // Some known imports are declared without their fields.
+        let has_fields = read.fields().len() > 0 && written.fields().len() > 0;
+        if !has_fields || name_in_package(read) != name_in_package(written) {
+            return false;
+        }
+        if let Some(partner) = self.moved.get(written.full_name()) {
+            return partner == read.full_name();
+        }
+        let is_free = self.moved_readers.insert(read.full_name().to_owned());
+        if is_free {
+            self.moved.insert(written.full_name().to_owned(), read.full_name().to_owned());
+        }
+        is_free
+    }
+}
+
+fn name_in_package(message: &MessageDescriptor) -> &str {
+    message.full_name()[message.package_name().len()..].trim_start_matches('.')
+}
+
 /// Returns why a reader cannot read a writer's messages.
 pub(crate) fn read_problems(reader: &FileDescriptor, writer: &FileDescriptor) -> Vec<String> {
     let (mut problems, mut seen) = (Vec::new(), BTreeSet::new());
-    let mut waiting: Vec<_> = writer.messages().collect();
+    let mut waiting = Waiting::default();
+    waiting.add_namesakes(writer.messages());
     while problems.len() < PROBLEMS_MAX
-        && let Some(written) = waiting.pop()
+        && let Some((name, written)) = waiting.messages.pop()
     {
-        if !seen.insert(written.full_name().to_owned()) {
+        if !seen.insert((name.clone(), written.full_name().to_owned())) {
             continue;
         }
-        waiting.extend(written.child_messages().filter(|it| !it.is_map_entry()));
-        match reader.parent_pool().get_message_by_name(written.full_name()) {
+        if name == written.full_name() {
+            waiting.add_namesakes(written.child_messages().filter(|it| !it.is_map_entry()));
+        }
+        match reader.parent_pool().get_message_by_name(&name) {
             Some(read) => problems.extend(message_problems(&read, &written, &mut waiting)),
-            None => problems.push(format!("message {} is missing", written.full_name())),
+            None => problems.push(format!("message {name} is missing")),
         }
     }
     problems
@@ -29,7 +82,7 @@ pub(crate) fn read_problems(reader: &FileDescriptor, writer: &FileDescriptor) ->
 fn message_problems(
     read: &MessageDescriptor,
     written: &MessageDescriptor,
-    waiting: &mut Vec<MessageDescriptor>,
+    waiting: &mut Waiting,
 ) -> Vec<String> {
     let mut problems = Vec::new();
     let mut report = |field: &FieldDescriptor, problem: &str| {
@@ -44,7 +97,8 @@ fn message_problems(
         let Some(other) = other else { continue };
         let (kinds, others) = (kinds(&field), kinds(&other));
         if field.is_group() != other.is_group()
-            || !kinds.iter().map(encoding).eq(others.iter().map(encoding))
+            || kinds.len() != others.len()
+            || !kinds.iter().zip(&others).all(|(read, written)| waiting.add_types(read, written))
         {
             report(&field, "has another type");
             continue;
@@ -53,7 +107,6 @@ fn message_problems(
         if packed.unwrap_or(other.is_packed()) && !field.is_list() {
             report(&field, "is a single number, but is written as a list");
         }
-        waiting.extend(others.iter().filter_map(Kind::as_message).cloned());
     }
     for oneof in read.oneofs() {
         let mut shared = oneof.fields().filter_map(|it| written.get_field(it.number()));

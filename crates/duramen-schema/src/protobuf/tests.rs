@@ -60,6 +60,24 @@ fn change_in_an_imported_file_is_found() {
 }
 
 #[test]
+fn imported_message_may_move_to_another_package() {
+    let importing = |package: &str, name: &str, fields: &str| {
+        let part = format!("package {package}; message {name} {{ {fields} }}");
+        let field = |number| format!("optional {package}.{name} f{number} = {number};");
+        let own = format!("import 'p'; message M {{ {} {} }}", field(1), field(2));
+        let sources = [Source { name: "p", text: &part }, Source { name: "own", text: &own }];
+        parse(&sources, &mut Budget::new()).unwrap().unwrap()
+    };
+    let fields = "optional bool a = 1; optional P b = 2;";
+    let problems = |new| read_problems(&new, &importing("a", "P", fields));
+    assert_eq!(problems(importing("b.c", "P", fields)), [""; 0]);
+    let changed = problems(importing("b", "P", "optional string a = 1;"));
+    assert_eq!(changed, ["field 1 of b.P has another type"]);
+    assert_eq!(problems(importing("b", "Q", "optional bool a = 1;")).len(), 2);
+    assert_eq!(problems(importing("b", "P", "")).len(), 2);
+}
+
+#[test]
 fn invalid_file_is_rejected_with_its_cause() {
     for (text, cause) in [
         ("this is no schema", "own.proto:1:1"),
