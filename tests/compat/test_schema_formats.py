@@ -76,6 +76,25 @@ def test_protobuf_serializer_uses_a_schema_that_was_registered_as_text(cluster, 
     assert ProtobufDeserializer(kind, {}, registry(cluster, 2))(data, value_of(name)) == quake
 
 
+def test_protobuf_text_and_descriptor_are_one_version_that_is_served_as_text(cluster, name):
+    text = QUAKE.replace('import "site.proto";', "").replace("Site site", f"string {name.replace('-', '_')}")
+    kind, subject = quake_class(text), f"{name}-value"
+    first = int.from_bytes(ProtobufSerializer(kind, registry(cluster, 0))(kind(), value_of(name))[1:5])
+    served = registry(cluster, 1).get_latest_version(subject).schema.schema_str
+    assert "map<string, .geo.Quake.Kind> kinds = 3;" in served
+    assert quake_class(served).DESCRIPTOR.file.serialized_pb == kind.DESCRIPTOR.file.serialized_pb
+    assert ";" not in registry(cluster, 1).get_schema(first, fmt="serialized").schema_str
+
+    def register(text, **options):
+        return registry(cluster, 2).register_schema(subject, Schema(text, "PROTOBUF"), **options)
+
+    depth = "optional double depth_km = 2;"
+    reordered = text.replace(depth, "").replace("kinds = 3;", f"kinds = 3; {depth}")
+    assert [register(text), register(served), register(reordered, normalize_schemas=True)] == [first] * 3
+    assert register(reordered) != first
+    assert registry(cluster, 0).get_versions(subject) == [1, 2]
+
+
 def test_json_serializer_registers_only_compatible_changes(cluster, name):
     registry(cluster, 0).register_schema(name, Schema('{"type": "string"}', "JSON"))
 

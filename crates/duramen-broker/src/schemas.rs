@@ -20,8 +20,8 @@ use duramen_metadata::{
 };
 use duramen_node::{find_fresh, wait_formed};
 use duramen_schema::{
-    Budget, Change, Outcome, Registered, Registry, RegistryError, Schema, SchemaId, Shown,
-    ValueDecoder, Version,
+    Budget, Change, Outcome, Registered, Registry, RegistryError, Schema, SchemaId, SchemaType,
+    Shown, ValueDecoder, Version,
 };
 use duramen_types::{FeatureLevel, PartitionId, TopicId, TopicPartition};
 use tokio::sync::Mutex;
@@ -163,7 +163,7 @@ impl Schemas {
         .await
     }
 
-    /// Converts a schema that the caller has read; see [`Registry::serialize`].
+    /// Converts schemas that the caller has read; see [`Registry::serialize`].
     ///
     /// # Errors
     /// [`SchemaError`].
@@ -171,11 +171,37 @@ impl Schemas {
     pub async fn serialize(
         &self,
         session: &Session,
-        schema: Arc<Schema>,
-    ) -> Result<Arc<Schema>, SchemaError> {
+        schemas: Vec<Arc<Schema>>,
+    ) -> Result<Vec<Arc<Schema>>, SchemaError> {
         let local = self.gate.admit_user(session)?;
-        self.compute(local, session, move |registry, budget| registry.serialize(schema, budget))
-            .await
+        if schemas.iter().all(|it| it.kind != SchemaType::Protobuf) {
+            return Ok(schemas);
+        }
+        self.compute(local, session, move |registry, budget| {
+            schemas.into_iter().map(|it| registry.serialize(it, budget)).collect()
+        })
+        .await
+    }
+
+    /// Converts schemas that the caller has read; see [`Registry::as_text`]. Below feature level 14
+    /// they stay as they are, because registering the text would add a version.
+    ///
+    /// # Errors
+    /// [`SchemaError`].
+    #[boxed]
+    pub async fn as_text(
+        &self,
+        session: &Session,
+        schemas: Vec<Arc<Schema>>,
+    ) -> Result<Vec<Arc<Schema>>, SchemaError> {
+        let local = self.gate.admit_user(session)?;
+        if !knows_forms(local) || !schemas.iter().any(|it| it.is_descriptor()) {
+            return Ok(schemas);
+        }
+        self.compute(local, session, move |registry, budget| {
+            Ok(schemas.into_iter().map(|it| registry.as_text(it, budget)).collect())
+        })
+        .await
     }
 
     /// Runs work that parses schemas or checks messages, within the node's limit for such work.
@@ -222,6 +248,15 @@ impl Schemas {
         if matches!(change, Change::Revise { .. }) {
             local.metadata().state().require(FeatureLevel::TEN).map_err(BrokerError::from)?;
         }
+        if matches!(change, Change::SetNormalize { .. }) {
+            local.metadata().state().require(FeatureLevel::FOURTEEN).map_err(BrokerError::from)?;
+        }
+        let change = match change {
+            Change::RegisterForm { subject, schema, .. } if !knows_forms(local) => {
+                Change::Register(subject, schema)
+            }
+            change => change,
+        };
         let has_old_nodes = local.metadata().state().require(FeatureLevel::SEVEN).is_err();
         if has_old_nodes && let Change::Register(_, schema) = &change {
             let schema = schema.clone();
@@ -270,6 +305,11 @@ impl Schemas {
         let registry = self.current(local).await?;
         Ok(slot.run("schema-check", move |budget| work(&registry, budget)).await?)
     }
+}
+
+/// Whether all nodes recognize the spellings of a Protobuf schema.
+fn knows_forms(local: &ServingNode) -> bool {
+    local.metadata().state().require(FeatureLevel::FOURTEEN).is_ok()
 }
 
 async fn reserve<'a>(slots: &'a SharedSlots, caller: &Caller) -> Result<Slot<'a>, BrokerError> {

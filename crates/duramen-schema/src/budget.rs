@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use crate::error::RegistryError;
 use crate::json::JsonSize;
 use crate::large_work::{LargeWork, Turn};
-use crate::limits::{LARGE_WORK_BYTES, STEPS_MAX, VALIDATION_STEPS};
+use crate::limits::{FORM_STEPS, LARGE_WORK_BYTES, STEPS_MAX, VALIDATION_STEPS};
 
 /// Bytes of text that count as one step.
 const TEXT_BYTES_PER_STEP: usize = 16;
@@ -62,6 +62,14 @@ impl Budget {
     #[must_use]
     pub fn for_messages(&self) -> Self {
         Self { lifeline: self.lifeline.clone(), ..Self::of(VALIDATION_STEPS) }
+    }
+
+    /// Runs optional work with steps of its own, so that it cannot make its request fail.
+    pub(crate) fn aside<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
+        let steps = std::mem::replace(&mut self.steps, FORM_STEPS);
+        let result = work(self);
+        self.steps = steps;
+        result
     }
 
     /// Whether no step is left.

@@ -6,10 +6,12 @@
 //! | `version/NUMBER/SUBJECT` | `{"id":ID,"deleted":BOOLEAN}` |
 //! | `level/SUBJECT`, `level/` | a level, such as `"FULL"`; the second key is for all subjects |
 //! | `mode/SUBJECT`, `mode/` | a mode, such as `"IMPORT"` |
+//! | `normalize/SUBJECT`, `normalize/` | a boolean; needs feature level 14 |
 //! | `counters` | `{"cluster":TEXT,"last_id":ID,"keys":NUMBER}` |
 //!
 //! A record without a value removes its key. Every batch ends with `counters`, which is never
-//! removed.
+//! removed. From level 14, a Protobuf schema may also have `"forms":{"written":HEX,"sorted":HEX}`,
+//! which earlier versions ignore.
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -30,6 +32,7 @@ pub(crate) enum Entry {
     /// The empty subject stands for all subjects.
     Level(String, Option<Level>),
     Mode(String, Option<Mode>),
+    Normalize(String, Option<bool>),
     Counters(Counters),
 }
 
@@ -37,6 +40,17 @@ pub(crate) enum Entry {
 pub(crate) struct StoredSchema {
     pub(crate) fingerprint: String,
     pub(crate) schema: Schema,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) forms: Option<Forms>,
+}
+
+/// Hashes of a Protobuf schema that are equal for its texts and its descriptors.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Forms {
+    /// With the declarations in their order.
+    pub(crate) written: String,
+    /// With sorted declarations.
+    pub(crate) sorted: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,6 +76,12 @@ impl Record {
         key.starts_with(b"mode/")
     }
 
+    /// Whether a record with this key sets or removes the setting `normalize`.
+    #[must_use]
+    pub fn is_normalize_key(key: &[u8]) -> bool {
+        key.starts_with(b"normalize/")
+    }
+
     /// Returns the key and the value.
     #[must_use]
     pub fn encode(&self) -> (Vec<u8>, Option<Vec<u8>>) {
@@ -74,6 +94,9 @@ impl Record {
                 (format!("level/{subject}"), level.as_ref().map(to_json))
             }
             Entry::Mode(subject, mode) => (format!("mode/{subject}"), mode.as_ref().map(to_json)),
+            Entry::Normalize(subject, it) => {
+                (format!("normalize/{subject}"), it.as_ref().map(to_json))
+            }
             Entry::Counters(counters) => ("counters".to_owned(), Some(to_json(counters))),
         };
         (key.into_bytes(), value)
@@ -94,6 +117,7 @@ impl Record {
             }
             Some(("level", subject)) => Entry::Level(subject.to_owned(), from_json(value)?),
             Some(("mode", subject)) => Entry::Mode(subject.to_owned(), from_json(value)?),
+            Some(("normalize", subject)) => Entry::Normalize(subject.to_owned(), from_json(value)?),
             None if key == "counters" => {
                 Entry::Counters(serde_json::from_slice(value.unwrap_or_default())?)
             }

@@ -32,7 +32,7 @@ pub const SUBJECT_BYTES_MAX: usize = 16 << 20;
 /// Size of all schemas. A node that serves the registry holds them in memory.
 pub const REGISTRY_BYTES_MAX: usize = 128 << 20;
 
-/// Schemas, versions and compatibility levels together. Lists and deletions scan them.
+/// Schemas, versions and settings together. Lists and deletions scan them.
 pub const KEYS_MAX: usize = 100_000;
 
 /// The highest id and version, because clients use signed 32-bit numbers.
@@ -76,6 +76,9 @@ pub const PATTERN_STEPS_PER_BYTE: usize = 256;
 /// Work for one request, in steps of about one comparison. This takes a second or two, and is
 /// enough to compare a schema with the largest subject.
 pub const STEPS_MAX: usize = 4 << 20;
+
+/// Further work to recognize a Protobuf schema in another spelling. After it, the schema counts as new.
+pub(crate) const FORM_STEPS: usize = STEPS_MAX / 4;
 
 /// Incompatibilities that one check reports.
 pub const PROBLEMS_MAX: usize = 10;

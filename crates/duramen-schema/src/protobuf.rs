@@ -1,13 +1,16 @@
 //! Schemas of Protocol Buffers. Clients send the text of a file, or its descriptor in Base64.
 
+mod canonical;
 mod compare;
 pub(crate) mod cost;
 mod decode;
 mod known;
 mod message;
 mod prepare;
+mod print;
 mod scan;
 mod similar;
+mod sort;
 #[cfg(test)]
 mod tests;
 
@@ -19,9 +22,12 @@ use prost::Message as _;
 use prost_reflect::{DescriptorPool, FileDescriptor};
 use prost_types::FileDescriptorProto;
 
+pub(crate) use self::canonical::canonical;
 pub(crate) use self::compare::{has_same_messages, read_problems};
 pub(crate) use self::decode::{decode, memory_bytes};
 pub(crate) use self::message::check_message;
+pub(crate) use self::print::print;
+pub(crate) use self::sort::sort;
 use crate::budget::Budget;
 use crate::error::RegistryError;
 use crate::limits::{PROTOBUF_PART_BYTES, PROTOBUF_PARTS_MAX};

@@ -1,6 +1,7 @@
 //! The state of the registry: the last value of each key, and indexes of them.
 
 mod check;
+mod forms;
 mod modes;
 mod plan;
 mod query;
@@ -13,7 +14,7 @@ use std::sync::Arc;
 
 pub use self::plan::{Change, Deletion, Outcome, Plan};
 pub use self::query::{Registered, Shown};
-use crate::format::{Counters, Entry, Record, StoredVersion};
+use crate::format::{Counters, Entry, Forms, Record, StoredVersion};
 use crate::level::Level;
 use crate::mode::Mode;
 use crate::schema::{Schema, SchemaId, Version};
@@ -30,6 +31,8 @@ pub struct Registry {
     /// The empty subject stands for all subjects.
     levels: BTreeMap<Arc<str>, Level>,
     modes: BTreeMap<Arc<str>, Mode>,
+    normalized: BTreeMap<Arc<str>, bool>,
+    forms: BTreeMap<SchemaId, Arc<Forms>>,
     counters: Counters,
     /// An import can give equal schemas several ids.
     ids_by_fingerprint: BTreeSet<(Arc<str>, SchemaId)>,
@@ -49,7 +52,9 @@ impl Registry {
                     self.bytes -= old.bytes();
                     self.ids_by_fingerprint.remove(&(fingerprint, id));
                 }
+                self.forms.remove(&id);
                 let Some(stored) = stored else { return };
+                self.forms.extend(stored.forms.map(|it| (id, Arc::new(it))));
                 let fingerprint = Arc::<str>::from(stored.fingerprint);
                 self.bytes += stored.schema.bytes();
                 self.ids_by_fingerprint.insert((Arc::clone(&fingerprint), id));
@@ -60,6 +65,8 @@ impl Registry {
             Entry::Level(subject, None) => drop(self.levels.remove(subject.as_str())),
             Entry::Mode(subject, Some(mode)) => drop(self.modes.insert(subject.into(), mode)),
             Entry::Mode(subject, None) => drop(self.modes.remove(subject.as_str())),
+            Entry::Normalize(subject, Some(it)) => drop(self.normalized.insert(subject.into(), it)),
+            Entry::Normalize(subject, None) => drop(self.normalized.remove(subject.as_str())),
             Entry::Counters(counters) => self.counters = counters,
         }
     }
@@ -111,6 +118,7 @@ impl Registry {
     }
 
     fn keys(&self) -> usize {
-        self.schemas.len() + self.uses.len() + self.levels.len() + self.modes.len()
+        let settings = self.levels.len() + self.modes.len() + self.normalized.len();
+        self.schemas.len() + self.uses.len() + settings
     }
 }

@@ -2,15 +2,15 @@
 
 use std::fmt;
 
-use ring::digest::{SHA256, digest};
+use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::avro;
 use crate::budget::Budget;
 use crate::error::RegistryError;
 use crate::json::JsonSize;
 use crate::limits::{REFERENCES_MAX, SCHEMA_BYTES_MAX, TREE_BYTES_MAX};
+use crate::{avro, protobuf};
 
 /// The id of a schema, which records carry. It starts at 1 and is reused only in mode `IMPORT`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -97,6 +97,12 @@ impl Schema {
         self.text.len() + self.references.iter().map(bytes).sum::<usize>()
     }
 
+    /// Whether it is a Protobuf descriptor in Base64.
+    #[must_use]
+    pub fn is_descriptor(&self) -> bool {
+        self.kind == SchemaType::Protobuf && protobuf::descriptor_bytes(&self.text).is_some()
+    }
+
     /// Checks the size and the number of references.
     ///
     /// # Errors
@@ -133,12 +139,18 @@ impl Schema {
             SchemaType::Json | SchemaType::Protobuf => {}
         }
         normal.sort_all_objects();
+        Ok(self.hash(normal.to_string().as_bytes()))
+    }
+
+    /// Returns a hash of the type, the references and some form of the text.
+    pub(crate) fn hash(&self, form: &[u8]) -> String {
         let mut references: Vec<_> =
             self.references.iter().map(|it| (&it.name, &it.subject, it.version)).collect();
         references.sort();
-        let text = format!("{}{normal}", json!([self.kind, references]));
-        let hash = digest(&SHA256, text.as_bytes());
-        Ok(hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect())
+        let mut hash = Context::new(&SHA256);
+        hash.update(json!([self.kind, references]).to_string().as_bytes());
+        hash.update(form);
+        hash.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
     }
 }
 

@@ -93,7 +93,7 @@ fn schema(kind: SchemaType, text: &str) -> Schema {
 
 fn register(kind: SchemaType, text: &str) -> Option<Vec<Record>> {
     let plan = Registry::default().plan(
-        Change::Register("s".into(), schema(kind, text)),
+        Change::RegisterForm { subject: "s".into(), schema: schema(kind, text), normalize: true },
         "cluster",
         &mut Budget::new(),
     );
@@ -118,6 +118,10 @@ fn check(kind: SchemaType, other: &str, bytes: &[u8]) -> Verdict {
         || registry.look_up("s", schema(kind, &text), Shown::Live, &mut Budget::new()).is_err()
     {
         return Verdict::Broken("a registered schema is not found");
+    }
+    let served = registry.as_text(schema(kind, &text).into(), &mut Budget::new());
+    if registry.look_up("s", Schema::clone(&served), Shown::Live, &mut Budget::new()).is_err() {
+        return Verdict::Broken("the text of a descriptor is not found");
     }
     match problems(&text) {
         Ok(found) if !found.is_empty() => Verdict::Broken("a schema does not fit itself"),

@@ -202,6 +202,29 @@ async fn registry_answers_with_the_results_and_codes_of_confluent() -> Outcome {
 }
 
 #[tokio::test]
+async fn normalize_is_set_and_removed_with_the_level() -> Outcome {
+    let cluster = Cluster::start(&program(), 1).await?;
+    let (node, none) = (&addresses(&cluster)[0], Value::Null);
+    let normalize = json!({"normalize": true});
+    let both = |key: &str| json!({key: "NONE", "normalize": false});
+    let rows = [
+        ("PUT /config/s", &json!({}), json!(42203)),
+        ("PUT /config/s", &json!({"normalize": "yes"}), json!(42205)),
+        ("PUT /config/s", &normalize, normalize.clone()),
+        ("GET /config/s", &none, normalize.clone()),
+        ("PUT /config/s", &both("compatibility"), both("compatibility")),
+        ("GET /config/s?defaultToGlobal=true", &none, both("compatibilityLevel")),
+        ("DELETE /config/s", &none, json!({"compatibilityLevel": "NONE"})),
+        ("GET /config/s", &none, json!(40408)),
+    ];
+    for (line, body, expected) in rows {
+        assert_eq!(call(node, line, body).await?, expected, "{line}");
+    }
+    cluster.passed();
+    Ok(())
+}
+
+#[tokio::test]
 async fn clients_cannot_change_the_topic_of_the_registry() -> Outcome {
     let cluster = Cluster::start(&program(), 1).await?;
     let (node, client) = (&addresses(&cluster)[0], cluster.client().await?);
@@ -233,7 +256,7 @@ async fn largest_schemas_are_restored_and_lost_ids_are_not_reused() -> Outcome {
     let (node, backups) = (&addresses(&old)[0], old.dir().join("backups"));
     let backups = backups.to_string_lossy();
     let largest = |number: usize| {
-        let text = format!("// {number:05}{}", "\n".repeat(SCHEMA_BYTES_MAX - 8));
+        let text = format!("package p{number:05};{}", "\n".repeat(SCHEMA_BYTES_MAX - 15));
         json!({"schema": text, "schemaType": "PROTOBUF"})
     };
     let count = LIST_BYTES_MAX / SCHEMA_BYTES_MAX;

@@ -175,7 +175,9 @@ async fn requests_to_the_registry_count_against_the_quota() {
 async fn abandoned_registration_does_not_share_its_id_with_the_next_one() {
     let node = Node::start(Mode::Enforce).await;
     let register = async |text: String| {
-        let body = json!({"schema": format!("// {text}"), "schemaType": "PROTOBUF"}).to_string();
+        let body =
+            json!({"schema": format!("option go_package = '{text}';"), "schemaType": "PROTOBUF"})
+                .to_string();
         send(&node, &node.admin, "POST /subjects/s/versions", &body).await
     };
     let mut acknowledged = 0;

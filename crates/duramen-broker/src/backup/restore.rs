@@ -359,8 +359,12 @@ impl<'a> Target<'a> {
         if !is_whole || header.attributes.is_transactional() {
             local.metadata().state().require(FeatureLevel::FIVE)?;
         }
-        if local.find_by_id(self.id)?.topic.name == SCHEMAS_TOPIC && has_modes(batch) {
+        let is_registry = local.find_by_id(self.id)?.topic.name == SCHEMAS_TOPIC;
+        if is_registry && has_setting(batch, duramen_schema::Record::is_mode_key) {
             local.metadata().state().require(FeatureLevel::EIGHT)?;
+        }
+        if is_registry && has_setting(batch, duramen_schema::Record::is_normalize_key) {
+            local.metadata().state().require(FeatureLevel::FOURTEEN)?;
         }
         if header.attributes.is_private() {
             local.metadata().state().require(FeatureLevel::FOURTEEN)?;
@@ -445,13 +449,10 @@ fn check_rewritten(batch: &Batch) -> Result<Timestamp, BrokerError> {
     batch.records(&payload).try_fold(Timestamp::MIN, |max, record| Ok(max.max(record?.timestamp)))
 }
 
-/// Whether a batch of the schema registry sets or removes a mode. Such a batch is small.
-fn has_modes(batch: &Batch) -> bool {
+/// Whether a batch of the schema registry sets or removes a setting. Such a batch is small.
+fn has_setting(batch: &Batch, is_key: fn(&[u8]) -> bool) -> bool {
     let Ok(payload) = batch.payload(limits::OPENED_IN_PLACE_BYTES) else { return false };
-    batch
-        .records(&payload)
-        .map_while(Result::ok)
-        .any(|it| it.key.is_some_and(duramen_schema::Record::is_mode_key))
+    batch.records(&payload).map_while(Result::ok).any(|it| it.key.is_some_and(is_key))
 }
 
 fn check_count(field: &'static str, count: u64) -> Result<(), BrokerError> {

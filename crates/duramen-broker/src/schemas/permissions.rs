@@ -13,12 +13,16 @@ pub(crate) fn authorize(
     change: &Change,
 ) -> Result<(), BrokerError> {
     let operation = match change {
-        Change::Register(_, schema) | Change::Revise { schema, .. } => {
+        Change::Register(_, schema)
+        | Change::RegisterForm { schema, .. }
+        | Change::Revise { schema, .. } => {
             authorize_references(guard, caller, schema)?;
             Operation::Write
         }
         Change::Delete(..) => Operation::Delete,
-        Change::SetLevel(..) | Change::SetMode { .. } => Operation::AlterConfigs,
+        Change::SetLevel(..) | Change::SetMode { .. } | Change::SetNormalize { .. } => {
+            Operation::AlterConfigs
+        }
         Change::Import(_, schema, ..) => {
             // All subjects share the ids.
             guard.authorize_quietly(caller, Operation::AlterConfigs, Resource::Cluster)?;
@@ -47,7 +51,9 @@ pub(super) fn authorize_references(
 pub(super) fn describe(change: &Change) -> String {
     let subject = change.subject().map_or("all subjects".into(), |it| format!("subject {it:?}"));
     match change {
-        Change::Register(..) | Change::Revise { .. } => format!("register a schema in {subject}"),
+        Change::Register(..) | Change::RegisterForm { .. } | Change::Revise { .. } => {
+            format!("register a schema in {subject}")
+        }
         Change::Import(_, _, id, _) => format!("import schema {} into {subject}", id.0),
         Change::SetMode { mode: Some(mode), .. } => format!("set mode {mode:?} for {subject}"),
         Change::SetMode { mode: None, .. } => format!("reset the mode for {subject}"),
@@ -57,6 +63,10 @@ pub(super) fn describe(change: &Change) -> String {
             format!("{verb} {part}{subject}")
         }
         Change::SetLevel(_, Some(level)) => format!("set compatibility {level:?} for {subject}"),
+        Change::SetNormalize { normalize, level, .. } => {
+            let level = level.map(|it| format!(" and compatibility {it:?}")).unwrap_or_default();
+            format!("set normalize {normalize}{level} for {subject}")
+        }
         Change::SetLevel(_, None) => format!("reset the compatibility for {subject}"),
     }
 }

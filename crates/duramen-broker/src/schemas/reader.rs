@@ -117,13 +117,27 @@ impl SchemaReader<'_> {
         Ok(self.registry.level(subject))
     }
 
-    /// Returns the level that was set for a subject.
+    /// Like [`Self::level`], together with the setting `normalize` if one applies.
     ///
     /// # Errors
-    /// [`SchemaError`], also if there is none.
-    pub fn own_level(&self, subject: &str) -> Result<Level, SchemaError> {
+    /// [`SchemaError`] if the caller lacks the permission.
+    pub fn settings(&self, subject: Option<&str>) -> Result<(Level, Option<bool>), SchemaError> {
+        Ok((self.level(subject)?, self.registry.normalize(subject)))
+    }
+
+    /// Returns the settings that were set for a subject.
+    ///
+    /// # Errors
+    /// [`SchemaError`], also if there are none.
+    pub fn own_settings(
+        &self,
+        subject: &str,
+    ) -> Result<(Option<Level>, Option<bool>), SchemaError> {
         self.authorize(subject)?;
-        Ok(self.registry.own_level(subject).ok_or(RegistryError::NoLevel)?)
+        match (self.registry.own_level(subject), self.registry.own_normalize(subject)) {
+            (None, None) => Err(RegistryError::NoLevel.into()),
+            settings => Ok(settings),
+        }
     }
 
     /// Returns the mode that applies to a subject. For a subject that is not visible, returns that of

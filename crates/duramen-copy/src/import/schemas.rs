@@ -118,9 +118,17 @@ impl SchemaCopy {
     async fn copy_level(&self, subject: &str) -> Result<(), CliError> {
         let path = format!("/config/{}?defaultToGlobal=true", segment(subject));
         let Some(theirs) = self.from.find::<Value>(&path).await? else { return Ok(()) };
+        let ours = self.to.get::<Value>(&path).await?;
         let level = &theirs["compatibilityLevel"];
-        if level.is_string() && *level != self.to.get::<Value>(&path).await?["compatibilityLevel"] {
+        if level.is_string() && *level != ours["compatibilityLevel"] {
             self.to.call(Method::PUT, &path, Some(&json!({"compatibility": level}))).await?;
+        }
+        if theirs["normalize"] == true && ours["normalize"] != true {
+            // A cluster below feature level 14 lacks the setting, and records do not need it.
+            let body = json!({"normalize": true});
+            if let Err(error) = self.to.call(Method::PUT, &path, Some(&body)).await {
+                output::note(&format!("{subject}: skipped the setting normalize: {error}"));
+            }
         }
         Ok(())
     }

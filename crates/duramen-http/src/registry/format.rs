@@ -81,30 +81,45 @@ pub fn read_schema(body: &[u8]) -> Option<Schema> {
     schema(body).ok().map(|sent| sent.schema)
 }
 
-/// Reads a request with settings, of which only one is supported. Returns it in upper case.
-fn setting(body: &[u8], key: &str) -> Result<Value, Failure> {
+/// Reads a request with settings. Returns the supported ones, with their texts in upper case.
+fn settings<const N: usize>(body: &[u8], keys: [&str; N]) -> Result<[Value; N], Failure> {
     if body.len() > SETTINGS_BYTES_MAX {
         return Err(http::StatusCode::PAYLOAD_TOO_LARGE.into());
     }
     let mut settings: Map<String, Value> = serde_json::from_slice(body)
         .map_err(|error| Failure::new(400, format!("invalid request: {error}")))?;
-    let name = settings.remove(key).unwrap_or_default();
+    let values = keys.map(|key| settings.remove(key).unwrap_or_default());
     if let Some((key, _)) = settings.iter().find(|(_, value)| !value.is_null()) {
         return Err(Failure::new(42205, format!("the setting {key:?} is not supported")));
     }
-    Ok(name.as_str().map(str::to_uppercase).into())
+    Ok(values.map(|it| it.as_str().map(str::to_uppercase).map_or(it, Value::from)))
 }
 
 pub(super) fn mode(body: &[u8]) -> Result<Mode, Failure> {
-    serde_json::from_value(setting(body, "mode")?)
+    let [mode] = settings(body, ["mode"])?;
+    serde_json::from_value(mode.as_str().into())
         .map_err(|_| Failure::new(42204, "mode must be READWRITE, READONLY or IMPORT"))
 }
 
-pub(super) fn level(body: &[u8]) -> Result<Level, Failure> {
-    serde_json::from_value(setting(body, "compatibility")?).map_err(|_| {
+/// Returns a level, the setting `normalize`, or both.
+pub(super) fn config(body: &[u8]) -> Result<(Option<Level>, Option<bool>), Failure> {
+    let [level, normalize] = settings(body, ["compatibility", "normalize"])?;
+    let normalize: Option<bool> = serde_json::from_value(normalize)
+        .map_err(|_| Failure::new(42205, "normalize must be true or false"))?;
+    if level.is_null() && normalize.is_some() {
+        return Ok((None, normalize));
+    }
+    let level = serde_json::from_value(level.as_str().into()).map_err(|_| {
         let levels = "NONE, or BACKWARD, FORWARD or FULL with or without _TRANSITIVE";
         Failure::new(42203, format!("compatibility must be {levels}"))
-    })
+    })?;
+    Ok((Some(level), normalize))
+}
+
+/// Omits what is not set. Requests and answers have different keys for the level.
+pub(super) fn config_json(key: &str, level: Option<Level>, normalize: Option<bool>) -> Value {
+    let settings = [(key, json!(level)), ("normalize", json!(normalize))];
+    settings.into_iter().filter(|(_, value)| !value.is_null()).collect()
 }
 
 pub(super) fn version(text: &str) -> Result<Version, Failure> {
@@ -139,12 +154,18 @@ pub(super) fn prefix(call: &Call) -> String {
 
 /// Returns a schema in the form that the parameter `format` names.
 pub(super) async fn formatted(call: &Call, schema: Arc<Schema>) -> Result<Arc<Schema>, Failure> {
-    let is_serialized =
-        call.parameter("format").is_some_and(|it| it.eq_ignore_ascii_case("serialized"));
-    if !is_serialized || schema.kind != SchemaType::Protobuf {
-        return Ok(schema);
+    Ok(all_formatted(call, vec![schema]).await?.remove(0))
+}
+
+pub(super) async fn all_formatted(
+    call: &Call,
+    schemas: Vec<Arc<Schema>>,
+) -> Result<Vec<Arc<Schema>>, Failure> {
+    if call.parameter("format").is_some_and(|it| it.eq_ignore_ascii_case("serialized")) {
+        Ok(call.broker.schemas().serialize(&call.session, schemas).await?)
+    } else {
+        Ok(call.broker.schemas().as_text(&call.session, schemas).await?)
     }
-    Ok(call.broker.schemas().serialize(&call.session, schema).await?)
 }
 
 /// Omits the defaults, which old clients do not know.

@@ -1,4 +1,4 @@
-//! Reads and sets compatibility levels, and tests schemas against them.
+//! Reads and sets compatibility levels and `normalize`, and tests schemas against the levels.
 
 use axum::Extension;
 use axum::extract::Path;
@@ -12,27 +12,31 @@ use crate::error::Failure;
 
 pub(super) async fn get(Extension(call): Admitted, scope: Scope) -> Reply {
     let reader = call.broker.schemas().reader(&call.session).await?;
-    let level = match scope.as_ref().map(|path| path.as_str()) {
-        Some(subject) if !call.flag("defaultToGlobal") => reader.own_level(subject)?,
-        subject => reader.level(subject)?,
+    let (level, normalize) = match scope.as_ref().map(|path| path.as_str()) {
+        Some(subject) if !call.flag("defaultToGlobal") => reader.own_settings(subject)?,
+        subject => reader.settings(subject).map(|(level, normalize)| (Some(level), normalize))?,
     };
-    call.reply(&json!({"compatibilityLevel": level}))
+    call.reply(&format::config_json("compatibilityLevel", level, normalize))
 }
 
 pub(super) async fn set(Extension(call): Admitted, scope: Scope) -> Reply {
-    let level = format::level(&call.body)?;
-    change(&call, scope, Some(level)).await?;
-    call.reply(&json!({"compatibility": level}))
+    let (level, normalize) = format::config(&call.body)?;
+    let subject = scope.map(|path| path.0);
+    let change = match normalize {
+        Some(normalize) => Change::SetNormalize { subject, normalize, level },
+        None => Change::SetLevel(subject, level),
+    };
+    apply(&call, change).await?;
+    call.reply(&format::config_json("compatibility", level, normalize))
 }
 
 pub(super) async fn reset(Extension(call): Admitted, scope: Scope) -> Reply {
-    let before = change(&call, scope, None).await?;
+    let before = apply(&call, Change::SetLevel(scope.map(|path| path.0), None)).await?;
     call.reply(&json!({"compatibilityLevel": before}))
 }
 
 /// Returns the level that applied before.
-async fn change(call: &Call, scope: Scope, level: Option<Level>) -> Result<Level, Failure> {
-    let change = Change::SetLevel(scope.map(|path| path.0), level);
+async fn apply(call: &Call, change: Change) -> Result<Level, Failure> {
     match call.broker.schemas().change_schemas(&call.session, change).await? {
         Outcome::LevelSet(before) => Ok(before),
         _ => Err(BrokerError::UnexpectedAnswer.into()),

@@ -33,9 +33,13 @@ pub(super) async fn list(Extension(call): Admitted) -> Reply {
         if bytes > LIST_BYTES_MAX {
             return Err(Failure::new(42205, "the list is too long: use offset and limit"));
         }
-        listed.push(format::version_json(&found));
+        listed.push(found);
     }
-    call.reply(&listed)
+    drop(reader);
+    let schemas = listed.iter().map(|it| Arc::clone(&it.schema)).collect();
+    let listed = listed.into_iter().zip(format::all_formatted(&call, schemas).await?);
+    let listed = listed.map(|(it, schema)| format::version_json(&Registered { schema, ..it }));
+    call.reply(&listed.collect::<Vec<_>>())
 }
 
 pub(super) async fn get(Extension(call): Admitted, Path(id): Path<String>) -> Reply {

@@ -68,7 +68,9 @@ pub(super) async fn register(Extension(call): Admitted, Path(subject): Path<Stri
     let sent = format::schema(&call.body)?;
     let change = match (sent.id, sent.version) {
         (Some(id), version) => Change::Import(subject, sent.schema, id, version),
-        (None, None) => Change::Register(subject, sent.schema),
+        (None, None) => {
+            Change::RegisterForm { subject, schema: sent.schema, normalize: call.flag("normalize") }
+        }
         (None, Some(_)) => {
             return Err(Failure::new(42205, "a version needs an id, in mode IMPORT"));
         }

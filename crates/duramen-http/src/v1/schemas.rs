@@ -1,5 +1,7 @@
 //! Shows the subjects of the schema registry and their versions.
 
+use std::sync::Arc;
+
 use duramen_broker::{SchemaError, SchemaReader};
 use duramen_schema::{Registered, RegistryError, SchemaId, Shown, Version};
 use schemars::JsonSchema;
@@ -82,9 +84,11 @@ pub(super) async fn get(context: Context, query: SchemaQuery, _: Nothing) -> Rep
     };
     let found = found.ok_or_else(|| ApiError::not_found(RegistryError::UnknownSchema))?;
     let references = found.schema.references.iter().cloned();
+    let schemas = vec![Arc::clone(&found.schema)];
+    let shown = context.broker.schemas().as_text(&context.session, schemas).await?.remove(0);
     Ok(SchemaJson {
         row: row(&reader, &found)?,
-        text: found.schema.shown_text(),
+        text: shown.shown_text(),
         is_deleted: found.is_deleted,
         references: references
             .map(|it| ReferenceJson { name: it.name, subject: it.subject, version: it.version.0 })

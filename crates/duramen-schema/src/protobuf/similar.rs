@@ -35,7 +35,7 @@ pub(super) fn rename(
     Ok(renamed)
 }
 
-fn json_name(field: &FieldDescriptorProto) -> String {
+pub(super) fn json_name(field: &FieldDescriptorProto) -> String {
     if let Some(name) = &field.json_name {
         return name.clone();
     }

@@ -157,7 +157,8 @@ impl Registry {
         mut schema: Arc<Schema>,
         budget: &mut Budget,
     ) -> Result<Arc<Schema>, RegistryError> {
-        if protobuf::descriptor_bytes(&schema.text).is_none()
+        if schema.kind == SchemaType::Protobuf
+            && !schema.is_descriptor()
             && let Ok(Parsed::Protobuf(file)) = self.parse(&schema, budget)
         {
             Arc::make_mut(&mut schema).text = protobuf::serialize(&file, &schema.text)?;

@@ -24,9 +24,10 @@ impl Registry {
         match (self.mode(change.subject()), change) {
             (_, Change::SetMode { .. }) => Ok(()),
             (Mode::ReadOnly, _) => refuse("the mode is READONLY"),
-            (Mode::Import, Change::Register(..) | Change::Revise { .. }) => {
-                refuse("in mode IMPORT, a schema needs an id")
-            }
+            (
+                Mode::Import,
+                Change::Register(..) | Change::RegisterForm { .. } | Change::Revise { .. },
+            ) => refuse("in mode IMPORT, a schema needs an id"),
             (Mode::ReadWrite, Change::Import(..)) => refuse("only mode IMPORT accepts an id"),
             _ => Ok(()),
         }
@@ -67,7 +68,15 @@ impl Registry {
         }
         self.pin_references(&mut schema, Shown::All)?;
         let fingerprint = schema.fingerprint(budget)?;
-        if self.schemas.contains_key(&id) && !self.has_fingerprint(id, &fingerprint) {
+        // A copy of a registry has the text of a stored descriptor.
+        let has_same_form = |budget: &mut Budget| {
+            let both = self.forms(&schema, budget).zip(self.forms_of(id, budget));
+            both.is_some_and(|(new, stored)| new == *stored)
+        };
+        if self.schemas.contains_key(&id)
+            && !self.has_fingerprint(id, &fingerprint)
+            && !budget.aside(has_same_form)
+        {
             return refuse(format!("id {} belongs to another schema", id.0));
         }
         let existing = match version {
@@ -77,7 +86,12 @@ impl Registry {
         match existing {
             Some(same) if same.id == id => Ok(Vec::new()),
             Some(other) => refuse(format!("version {} has the id {}", other.version, other.id.0)),
-            None => self.add_version(subject, version, id, StoredSchema { fingerprint, schema }),
+            None => self.add_version(
+                subject,
+                version,
+                id,
+                StoredSchema { fingerprint, schema, forms: None },
+            ),
         }
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::forms::Sameness;
 use super::{Registered, Registry, Shown};
 use crate::budget::Budget;
 use crate::error::RegistryError;
@@ -24,7 +25,8 @@ pub enum Change {
     Register(String, Schema),
     /// Deletes one version of a subject, or all of them.
     Delete(String, Option<Version>, Deletion),
-    /// Sets or removes the level of a subject, or that of all subjects without their own.
+    /// Sets the level of a subject, or that of all subjects without their own. Removing it also removes
+    /// the setting `normalize`.
     SetLevel(Option<String>, Option<Level>),
     /// Sets or removes a mode.
     SetMode {
@@ -46,6 +48,24 @@ pub enum Change {
         schema: Schema,
         /// Whether the subject must be new. Otherwise it must exist.
         is_first: bool,
+    },
+    /// Like `Register`, but all spellings of a Protobuf schema count as one. Needs feature level 14.
+    RegisterForm {
+        /// The subject.
+        subject: String,
+        /// The schema.
+        schema: Schema,
+        /// Whether to ignore the order of declarations, even without the setting `normalize`.
+        normalize: bool,
+    },
+    /// Sets `normalize`. Needs feature level 14.
+    SetNormalize {
+        /// The subject; `None` for all subjects without their own setting.
+        subject: Option<String>,
+        /// The new value.
+        normalize: bool,
+        /// A level to set together with it.
+        level: Option<Level>,
     },
 }
 
@@ -90,8 +110,11 @@ impl Change {
             Self::Register(subject, _)
             | Self::Delete(subject, ..)
             | Self::Import(subject, ..)
-            | Self::Revise { subject, .. } => Some(subject),
-            Self::SetLevel(subject, _) | Self::SetMode { subject, .. } => subject.as_deref(),
+            | Self::Revise { subject, .. }
+            | Self::RegisterForm { subject, .. } => Some(subject),
+            Self::SetLevel(subject, _)
+            | Self::SetMode { subject, .. }
+            | Self::SetNormalize { subject, .. } => subject.as_deref(),
         }
     }
 
@@ -108,7 +131,8 @@ impl Change {
         }
         if let Self::Register(_, schema)
         | Self::Import(_, schema, ..)
-        | Self::Revise { schema, .. } = self
+        | Self::Revise { schema, .. }
+        | Self::RegisterForm { schema, .. } = self
         {
             schema.check_size()
         } else {
@@ -136,13 +160,22 @@ impl Registry {
         let allowed = self.check_mode(&change);
         let (mut entries, outcome) = match change {
             Change::Register(subject, schema) => {
-                self.register(subject, schema, &mut counters, budget)?
+                self.register(subject, schema, Sameness::Text, &mut counters, budget)?
+            }
+            Change::RegisterForm { subject, schema, normalize } => {
+                let sorts = normalize || self.normalize(Some(&subject)) == Some(true);
+                let sameness = if sorts { Sameness::Normalized } else { Sameness::Declarations };
+                self.register(subject, schema, sameness, &mut counters, budget)?
             }
             Change::Revise { subject, schema, is_first } => {
                 self.revise(subject, schema, is_first, &mut counters, budget)?
             }
             Change::Delete(subject, version, how) => self.delete(&subject, version, how)?,
-            Change::SetLevel(subject, level) => self.set_level(subject, level)?,
+            Change::SetLevel(subject, None) => self.remove_settings(subject)?,
+            Change::SetLevel(subject, level) => self.set_settings(subject, level, None),
+            Change::SetNormalize { subject, normalize, level } => {
+                self.set_settings(subject, level, Some(normalize))
+            }
             Change::SetMode { subject, mode, is_forced } => {
                 self.set_mode(subject, mode, is_forced)?
             }
@@ -174,6 +207,9 @@ impl Registry {
                 }
                 Entry::Level(subject, new) => (self.own_level(subject).is_some(), new.is_some()),
                 Entry::Mode(subject, new) => (self.own_mode(subject).is_some(), new.is_some()),
+                Entry::Normalize(subject, new) => {
+                    (self.own_normalize(subject).is_some(), new.is_some())
+                }
                 Entry::Counters(_) => (false, false),
             };
             keys + usize::from(after) - usize::from(before)
@@ -184,6 +220,7 @@ impl Registry {
         &self,
         subject: String,
         mut schema: Schema,
+        sameness: Sameness,
         counters: &mut Counters,
         budget: &mut Budget,
     ) -> Result<(Vec<Entry>, Outcome), RegistryError> {
@@ -195,14 +232,25 @@ impl Registry {
         {
             return Ok((Vec::new(), Outcome::Registered(same.id)));
         }
+        let (forms, same) = budget.aside(|budget| {
+            let forms = if sameness == Sameness::Text { None } else { self.forms(&schema, budget) };
+            let versions = self.versions(&subject, Shown::Live).rev();
+            let same = forms.as_ref().and_then(|it| self.find_form(it, sameness, versions, budget));
+            (forms, same)
+        });
+        if let Some(same) = same {
+            return Ok((Vec::new(), Outcome::Registered(same.id)));
+        }
         let (earlier, level) = (self.compared_versions(&subject), self.level(Some(&subject)));
         let problems = self.compare(&schema, &earlier, level, budget)?;
         if !problems.is_empty() {
             return Err(RegistryError::Incompatible(problems));
         }
-        let id = self.choose_id(&fingerprint, counters)?;
+        let known = self.lowest_id(&fingerprint);
+        let known = known.or_else(|| self.lowest_id_of_form(forms.as_ref()?, sameness));
+        let id = choose_id(known, counters)?;
         Ok((
-            self.add_version(subject, None, id, StoredSchema { fingerprint, schema })?,
+            self.add_version(subject, None, id, StoredSchema { fingerprint, schema, forms })?,
             Outcome::Registered(id),
         ))
     }
@@ -234,27 +282,19 @@ impl Registry {
         if !problems.is_empty() {
             return Err(RegistryError::Incompatible(problems));
         }
-        let id = self.choose_id(&fingerprint, counters)?;
+        let id = choose_id(self.lowest_id(&fingerprint), counters)?;
         let version = Version(next(
             self.versions(&subject, Shown::All).next_back().map_or(0, |it| it.version.0),
         )?);
         Ok((
-            self.add_version(subject, Some(version), id, StoredSchema { fingerprint, schema })?,
+            self.add_version(
+                subject,
+                Some(version),
+                id,
+                StoredSchema { fingerprint, schema, forms: None },
+            )?,
             Outcome::Revised(version, id),
         ))
-    }
-
-    fn choose_id(
-        &self,
-        fingerprint: &str,
-        counters: &mut Counters,
-    ) -> Result<SchemaId, RegistryError> {
-        let id = match self.lowest_id(fingerprint) {
-            Some(id) => id,
-            None => SchemaId(next(counters.last_id.0)?),
-        };
-        counters.last_id = counters.last_id.max(id);
-        Ok(id)
     }
 
     /// Returns the entries for a new version, by default the next one, if there is room for it.
@@ -320,8 +360,8 @@ impl Registry {
             if is_last && self.own_mode(subject).is_some() {
                 entries.push(Entry::Mode(subject.to_owned(), None));
             }
-            if is_last && self.own_level(subject).is_some() {
-                entries.push(Entry::Level(subject.to_owned(), None));
+            if is_last {
+                entries.extend(self.removed_settings(subject));
             }
         }
         Ok((entries, Outcome::Deleted(numbers.into_iter().collect())))
@@ -354,19 +394,52 @@ impl Registry {
         }
     }
 
-    fn set_level(
+    /// Changes the settings that are given.
+    fn set_settings(
         &self,
         subject: Option<String>,
         level: Option<Level>,
-    ) -> Result<(Vec<Entry>, Outcome), RegistryError> {
+        normalize: Option<bool>,
+    ) -> (Vec<Entry>, Outcome) {
         let outcome = Outcome::LevelSet(self.level(subject.as_deref()));
         let subject = subject.unwrap_or_default();
-        match self.own_level(&subject) {
-            None if level.is_none() && !subject.is_empty() => Err(RegistryError::UnknownSubject),
-            own if own == level => Ok((Vec::new(), outcome)),
-            _ => Ok((vec![Entry::Level(subject, level)], outcome)),
+        let mut entries = Vec::new();
+        if level.is_some() && level != self.own_level(&subject) {
+            entries.push(Entry::Level(subject.clone(), level));
         }
+        if normalize.is_some() && normalize != self.own_normalize(&subject) {
+            entries.push(Entry::Normalize(subject, normalize));
+        }
+        (entries, outcome)
     }
+
+    fn remove_settings(
+        &self,
+        subject: Option<String>,
+    ) -> Result<(Vec<Entry>, Outcome), RegistryError> {
+        let entries = self.removed_settings(subject.as_deref().unwrap_or_default());
+        if entries.is_empty() && subject.is_some() {
+            return Err(RegistryError::UnknownSubject);
+        }
+        Ok((entries, Outcome::LevelSet(self.level(subject.as_deref()))))
+    }
+
+    fn removed_settings(&self, subject: &str) -> Vec<Entry> {
+        let level = self.own_level(subject).map(|_| Entry::Level(subject.to_owned(), None));
+        let normalize =
+            self.own_normalize(subject).map(|_| Entry::Normalize(subject.to_owned(), None));
+        level.into_iter().chain(normalize).collect()
+    }
+}
+
+/// Returns the id that the schema has already, or else a new one.
+fn choose_id(known: Option<SchemaId>, counters: &mut Counters) -> Result<SchemaId, RegistryError> {
+    let id = match known {
+        Some(id) => id,
+        None => SchemaId(next(counters.last_id.0)?),
+    };
+    counters.last_id = counters.last_id.max(id);
+    Ok(id)
 }
 
 fn next(number: u32) -> Result<u32, RegistryError> {

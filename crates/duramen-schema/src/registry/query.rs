@@ -3,6 +3,7 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
+use super::forms::Sameness;
 use super::{Registry, Versions};
 use crate::budget::Budget;
 use crate::error::RegistryError;
@@ -137,6 +138,17 @@ impl Registry {
         let fingerprint = schema.fingerprint(budget)?;
         let found =
             self.versions(subject, shown).rfind(|it| self.has_fingerprint(it.id, &fingerprint));
+        let found = found.or_else(|| {
+            budget.aside(|budget| {
+                let versions = self.versions(subject, shown).rev();
+                self.find_form(
+                    &self.forms(&schema, budget)?,
+                    Sameness::Normalized,
+                    versions,
+                    budget,
+                )
+            })
+        });
         let equivalent =
             || self.find_equivalent(&schema, self.versions(subject, shown).rev(), budget);
         found.or_else(equivalent).ok_or(RegistryError::UnknownSchema)

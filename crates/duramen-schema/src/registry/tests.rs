@@ -1,5 +1,6 @@
 //! Tests of the registry, with a topic in memory.
 
+mod forms;
 mod modes;
 
 use std::collections::BTreeMap;
