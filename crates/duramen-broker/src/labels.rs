@@ -7,6 +7,7 @@ pub mod amqp;
 pub mod policy;
 pub mod pubsub;
 pub mod servicebus;
+pub mod sns;
 
 use duramen_metadata::aliases::amqp::DEAD_EXCHANGE;
 pub use duramen_metadata::aliases::topic_name;
@@ -143,7 +144,7 @@ pub(crate) fn authorize_leftovers(
     Ok(())
 }
 
-/// Authorizes the schema of an existing topic, and the labels that let a node delete it.
+/// Authorizes the schema and the subscriptions of an existing topic, and the labels that let a node delete it.
 pub(crate) fn authorize_topic_labels(
     local: &ServingNode,
     caller: &Caller,
@@ -153,6 +154,7 @@ pub(crate) fn authorize_topic_labels(
     let Some(topic) = local.metadata().state().topic(name).cloned() else { return Ok(()) };
     servicebus::check_status(&topic.settings, set)?;
     pubsub::authorize_schema(local, caller, &topic.settings, set)?;
+    sns::authorize_subscriptions(local, caller, name, &topic.settings, set)?;
     let deletes = changed(&topic.settings, set)
         .any(|(key, _)| matches!(key, TEMPORARY | CREATED_FOR | RETIRED));
     if !deletes || is_operator(local, caller) {

@@ -157,12 +157,9 @@ impl Topics {
     ) -> Result<(TopicDescription, MetadataIndex), BrokerError> {
         let name = request.name.clone();
         let local = self.gate.admit(session, Operation::Create, Resource::Topic(&name))?;
-        crate::labels::pubsub::authorize_schema(
-            local,
-            session,
-            &Settings::new(),
-            &request.settings,
-        )?;
+        let (before, set) = (&Settings::new(), &request.settings);
+        crate::labels::pubsub::authorize_schema(local, session, before, set)?;
+        crate::labels::sns::authorize_subscriptions(local, session, &name, before, set)?;
         self.check_tier(&request.settings)?;
 
         let command = {

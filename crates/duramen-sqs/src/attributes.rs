@@ -161,15 +161,19 @@ pub(crate) fn tag_label(key: &str) -> String {
 }
 
 pub(crate) fn tag_settings(tags: &Texts) -> Result<Settings, Failure> {
-    let setting = |(key, value): (&String, &String)| {
+    check_tags(tags)?;
+    Ok(tags.iter().map(|(key, value)| (tag_label(key), value.clone())).collect())
+}
+
+pub(crate) fn check_tags(tags: &Texts) -> Result<(), Failure> {
+    for (key, value) in tags {
         if !(1..=128).contains(&key.chars().count()) || value.chars().count() > 256 {
             return Err(invalid(
                 "a tag has a key of 1 to 128 characters, and a value of up to 256",
             ));
         }
-        Ok((tag_label(key), value.clone()))
-    };
-    tags.iter().map(setting).collect()
+    }
+    Ok(())
 }
 
 /// Returns the settings that store some attributes.

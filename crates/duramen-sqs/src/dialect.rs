@@ -2,7 +2,7 @@
 
 use duramen_broker::Dialect;
 
-/// The labels of SQS.
+/// The labels of SQS and SNS.
 #[derive(Clone, Copy, Debug)]
 pub struct Labels;
 
@@ -12,6 +12,8 @@ impl Dialect for Labels {
             ("label.sqs.Policy", "Policy"),
             ("label.sqs.KmsMasterKeyId", "KmsMasterKeyId"),
             ("label.sqs.SqsManagedSseEnabled", "SqsManagedSseEnabled"),
+            ("label.sns.Policy", "Policy"),
+            ("label.sns.KmsMasterKeyId", "KmsMasterKeyId"),
         ]
     }
 }

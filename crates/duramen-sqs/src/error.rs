@@ -11,7 +11,7 @@ use http::StatusCode;
 
 use crate::limits;
 
-/// The kind of an error. The names of the variants are those that SQS sends.
+/// The kind of an error. The names of the variants are those that SQS or SNS sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Code {
     AccessDenied,
@@ -28,6 +28,7 @@ pub(crate) enum Code {
     InvalidSecurity,
     MessageNotInflight,
     MissingParameter,
+    NotFound,
     OverLimit,
     QueueDeletedRecently,
     QueueDoesNotExist,
@@ -36,6 +37,7 @@ pub(crate) enum Code {
     RequestThrottled,
     ResourceNotFoundException,
     ServiceUnavailable,
+    TagLimitExceeded,
     TooManyEntriesInBatchRequest,
     UnsupportedOperation,
 }
@@ -53,7 +55,7 @@ impl Code {
             | Self::InvalidSecurity
             | Self::OverLimit
             | Self::RequestThrottled => StatusCode::FORBIDDEN,
-            Self::ResourceNotFoundException => StatusCode::NOT_FOUND,
+            Self::NotFound | Self::ResourceNotFoundException => StatusCode::NOT_FOUND,
             Self::InternalFailure => StatusCode::INTERNAL_SERVER_ERROR,
             Self::ServiceUnavailable => StatusCode::SERVICE_UNAVAILABLE,
             _ => StatusCode::BAD_REQUEST,

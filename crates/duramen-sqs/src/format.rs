@@ -107,23 +107,30 @@ impl Parameters {
 
     /// Removes the entries of a batch, and returns their ids and the entries.
     pub(crate) fn take_entries(&mut self) -> Result<(Vec<String>, Vec<Self>), Failure> {
-        let (entries, most) = (std::mem::take(&mut self.entries), limits::BATCH_ENTRIES_MAX);
+        let entries = std::mem::take(&mut self.entries);
         let ids: Vec<_> = entries.iter().map(|entry| entry.id.clone()).collect();
-        if ids.is_empty() {
-            return Err(Code::EmptyBatchRequest.because("the batch has no entries"));
-        }
-        if ids.len() > most {
-            let reason = format!("a batch has at most {most} entries, not {}", ids.len());
-            return Err(Code::TooManyEntriesInBatchRequest.because(reason));
-        }
-        if !ids.iter().all(|id| is_name(id)) {
-            return Err(Code::InvalidBatchEntryId.because(format!("an entry's Id {NAME_RULE}")));
-        }
-        if BTreeSet::from_iter(&ids).len() < ids.len() {
-            return Err(Code::BatchEntryIdsNotDistinct.because("two entries have the same Id"));
-        }
+        check_entry_ids(&ids)?;
         Ok((ids, entries))
     }
+}
+
+/// Checks the number and the ids of the entries in a batch.
+pub(crate) fn check_entry_ids(ids: &[String]) -> Result<(), Failure> {
+    let most = limits::BATCH_ENTRIES_MAX;
+    if ids.is_empty() {
+        return Err(Code::EmptyBatchRequest.because("the batch has no entries"));
+    }
+    if ids.len() > most {
+        let reason = format!("a batch has at most {most} entries, not {}", ids.len());
+        return Err(Code::TooManyEntriesInBatchRequest.because(reason));
+    }
+    if !ids.iter().all(|id| is_name(id)) {
+        return Err(Code::InvalidBatchEntryId.because(format!("an entry's Id {NAME_RULE}")));
+    }
+    if BTreeSet::from_iter(ids).len() < ids.len() {
+        return Err(Code::BatchEntryIdsNotDistinct.because("two entries have the same Id"));
+    }
+    Ok(())
 }
 
 /// Returns an upper bound of the number of values in arrays and objects.

@@ -7,6 +7,9 @@ use crate::attributes::to_settings;
 use crate::format::Parameters;
 use crate::message::Attributes;
 use crate::signature::Signature;
+use crate::sns::filter::{Filter, Work};
+use crate::sns::message::Message;
+use crate::sns::query::Request;
 
 /// All decoders.
 pub const DECODERS: &[Decoder] = &[
@@ -42,6 +45,38 @@ pub const DECODERS: &[Decoder] = &[
         seal: None,
         memory: MemoryLimit::FIELDS,
     },
+    Decoder {
+        name: "sns-request",
+        run: |bytes| publication(bytes).map_or(Verdict::Refused, |()| Verdict::Accepted),
+        seeds: || {
+            vec![
+                b"Action=Publish&TopicArn=arn%3Aaws%3Asns%3Ar%3A0%3At&Tags=&MessageStructure=json\
+                  &Message=%7B%22default%22%3A%22a+b%22%7D&PublishBatchRequestEntries.member.1.Id=a\
+                  &MessageAttributes.entry.1.Name=a&MessageAttributes.entry.1.Value.DataType=Number\
+                  &MessageAttributes.entry.1.Value.StringValue=1"
+                    .to_vec(),
+            ]
+        },
+        seal: None,
+        // The base covers the most parameters that a request can have.
+        memory: MemoryLimit { base: 4 << 20, per_byte: 256 },
+    },
+    Decoder {
+        name: "sns-filter-policy",
+        run: |bytes| filter(bytes).map_or(Verdict::Refused, |_| Verdict::Accepted),
+        seeds: || {
+            let policy = json!({
+                "a": { "b": [1, null, { "numeric": [">", 0, "<=", 5] }, { "cidr": "10.0.0.0/8" }] },
+                "$or": [{ "c": [{ "wildcard": "a*b" }] }, { "d": [{ "anything-but": { "prefix": "x" } }] }],
+            });
+            vec![
+                format!("{policy}\n{}", json!({ "a": [{ "b": "10.1.1.1" }], "d": "y" }))
+                    .into_bytes(),
+            ]
+        },
+        seal: None,
+        memory: MemoryLimit { base: 64 << 10, per_byte: 256 },
+    },
 ];
 
 fn request(bytes: &[u8]) -> Option<()> {
@@ -50,6 +85,17 @@ fn request(bytes: &[u8]) -> Option<()> {
     request.take_entries().ok()?;
     to_settings(&request.attributes, true).ok()?;
     Attributes::parse(request.message_attributes).ok().map(drop)
+}
+
+fn publication(bytes: &[u8]) -> Option<()> {
+    Message::new(Request::parse(bytes).ok()?.message).ok().map(drop)
+}
+
+fn filter(bytes: &[u8]) -> Option<bool> {
+    let (policy, message) = str::from_utf8(bytes).ok()?.split_once('\n')?;
+    Some(
+        Filter::parse(policy).ok()?.accepts(&serde_json::from_str(message).ok()?, &Work::default()),
+    )
 }
 
 fn signature(bytes: &[u8]) -> Option<bool> {

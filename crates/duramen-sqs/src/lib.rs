@@ -1,4 +1,4 @@
-//! The listener for clients of Amazon SQS, in its JSON protocol.
+//! The listener for clients of Amazon SQS, in its JSON protocol, and of Amazon SNS.
 //!
 //! An SQS queue is the queue with its name, and sending stores a record in the topic with that name.
 //! Attributes for which queues have no setting are labels. `docs/use/sqs.md` lists the differences.
@@ -20,6 +20,7 @@ mod receive;
 mod send;
 mod server;
 mod signature;
+mod sns;
 
 pub use dialect::Labels;
 pub use server::serve;

@@ -66,3 +66,31 @@ pub const STATEMENT_ACTIONS_MAX: usize = 7;
 
 /// Queues that a `RedriveAllowPolicy` lists, as in SQS.
 pub const ALLOWED_SOURCES_MAX: usize = 10;
+
+/// Size of a published message with its attributes, and of all messages in a batch, as in SNS.
+pub const PUBLISH_BYTES_MAX: usize = 256 << 10;
+
+/// Attributes of a published message. SNS allows more than SQS, and all must be shown by a receive.
+pub const PUBLISHED_ATTRIBUTES_MAX: usize = 100;
+
+/// Length of a published message's subject, as in SNS.
+pub const SUBJECT_CHARS_MAX: usize = 100;
+
+/// Parameters of a request to SNS. A full batch has about 3,000.
+pub const QUERY_PARAMETERS_MAX: usize = 4_000;
+
+/// Length of the name of an SNS topic. With its prefix, it must be the name of a topic.
+pub const TOPIC_NAME_BYTES_MAX: usize = 245;
+
+/// Tags of an SNS topic, as in SNS.
+pub const TOPIC_TAGS_MAX: usize = 50;
+
+/// Topics or subscriptions in one response, as in SNS.
+pub const SNS_PAGE_ITEMS_MAX: usize = 100;
+
+/// Comparisons of all filter policies for one request, so that it cannot keep a thread for long.
+/// Each of 150 policies can compare 10 values with an array of 1,000.
+pub const FILTER_STEPS_MAX: usize = 4_000_000;
+
+/// Queues in which one publish stores its copies at the same time. Each needs a batch in memory.
+pub const PARALLEL_COPIES: usize = 16;

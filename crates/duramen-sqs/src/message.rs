@@ -65,7 +65,20 @@ impl Attribute {
         Ok(Self { kind: sent.data_type, value: value.into() })
     }
 
-    fn is_binary(&self) -> bool {
+    pub(crate) fn kind(&self) -> &str {
+        &self.kind
+    }
+
+    /// Returns the value, in base64 if it is binary.
+    pub(crate) fn to_text(&self) -> String {
+        if self.is_binary() {
+            STANDARD.encode(&self.value)
+        } else {
+            String::from_utf8_lossy(&self.value).into_owned()
+        }
+    }
+
+    pub(crate) fn is_binary(&self) -> bool {
         self.kind.starts_with("Binary")
     }
 }
@@ -101,16 +114,20 @@ pub(crate) fn check_text(text: &str) -> Result<(), Failure> {
 }
 
 /// The attributes of a message, by name.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Attributes(pub(crate) BTreeMap<String, Attribute>);
 
 impl Attributes {
     pub(crate) fn parse(sent: BTreeMap<String, AttributeValue>) -> Result<Self, Failure> {
-        if sent.len() > limits::ATTRIBUTES_MAX {
-            return Err(invalid(format!(
-                "a message has at most {} attributes",
-                limits::ATTRIBUTES_MAX
-            )));
+        Self::parse_up_to(limits::ATTRIBUTES_MAX, sent)
+    }
+
+    pub(crate) fn parse_up_to(
+        most: usize,
+        sent: BTreeMap<String, AttributeValue>,
+    ) -> Result<Self, Failure> {
+        if sent.len() > most {
+            return Err(invalid(format!("a message has at most {most} attributes")));
         }
         let parsed =
             sent.into_iter().map(|(name, it)| Attribute::parse(&name, it).map(|it| (name, it)));
@@ -181,11 +198,9 @@ impl Attributes {
     }
 
     pub(crate) fn to_json(&self) -> Value {
-        let value = |it: &Attribute| match it.is_binary() {
-            true => json!({ "DataType": it.kind, "BinaryValue": STANDARD.encode(&it.value) }),
-            false => {
-                json!({ "DataType": it.kind, "StringValue": String::from_utf8_lossy(&it.value) })
-            }
+        let value = |it: &Attribute| {
+            let field = if it.is_binary() { "BinaryValue" } else { "StringValue" };
+            json!({ "DataType": it.kind, field: it.to_text() })
         };
         self.0.iter().map(|(name, attribute)| (name, value(attribute))).collect()
     }

@@ -23,10 +23,18 @@ const SHARED_ACTIONS: [&str; 9] = [
 ];
 
 /// A policy writes a list of one item as that item.
-fn one_or_many(items: impl Iterator<Item = String>) -> Value {
+pub(crate) fn one_or_many(items: impl Iterator<Item = String>) -> Value {
     match <[String; 1]>::try_from(Vec::from_iter(items)) {
         Ok([only]) => only.into(),
         Err(all) => all.into(),
+    }
+}
+
+pub(crate) fn take_statements(policy: &mut Value) -> Vec<Value> {
+    match policy["Statement"].take() {
+        Value::Array(all) => all,
+        Value::Null => Vec::new(),
+        only => vec![only],
     }
 }
 
@@ -88,11 +96,7 @@ impl Call {
             .label("Policy")
             .and_then(parse)
             .unwrap_or_else(|| json!({ "Version": "2012-10-17", "Id": id }));
-        let statements = match policy["Statement"].take() {
-            Value::Array(all) => all,
-            Value::Null => Vec::new(),
-            only => vec![only],
-        };
+        let statements = take_statements(&mut policy);
         (policy, statements)
     }
 

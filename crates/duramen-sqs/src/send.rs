@@ -58,7 +58,7 @@ impl Call {
         Ok(results)
     }
 
-    fn with_origin(&self, mut record: PlainRecord) -> PlainRecord {
+    pub(crate) fn with_origin(&self, mut record: PlainRecord) -> PlainRecord {
         if !self.session.is_anonymous() {
             record.set_header(SENDER, self.session.name().to_owned());
         }
@@ -170,7 +170,7 @@ fn identify(
     Ok(Some(message_id))
 }
 
-fn checked_id<'a>(name: &str, id: Option<&'a str>) -> Result<Option<&'a str>, Failure> {
+pub(crate) fn checked_id<'a>(name: &str, id: Option<&'a str>) -> Result<Option<&'a str>, Failure> {
     let most = limits::ID_BYTES_MAX;
     let is_valid =
         |id: &str| (1..=most).contains(&id.len()) && id.bytes().all(|it| it.is_ascii_graphic());

@@ -15,10 +15,10 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use crate::call::Call;
 use crate::error::{Code, Failure};
 use crate::format::{self, Parameters};
-use crate::limits;
 use crate::moves::MoveTasks;
 use crate::receive::{deletion, extension};
 use crate::signature::{ALGORITHM, Signature};
+use crate::{limits, sns};
 
 /// The region in ARNs if the request names none.
 const REGION: &str = "us-east-1";
@@ -56,6 +56,11 @@ struct Verified(AtomicBool);
 impl Handler for Server {
     async fn answer(self: &Arc<Self>, mut request: Request) -> Response<Bytes> {
         let signature = Signature::of(&request.head);
+        let is_sns = signature.as_ref().map_or_else(|| sns::is_query(&request), |it| it.is_for_sns);
+        let request_id = random_id(&*self.env.random);
+        let refuse = |failure: Failure| {
+            if is_sns { sns::error_response(&failure, &request_id) } else { failure.response() }
+        };
         let mut response = match self.log_in(&mut request, signature.as_ref()).await {
             Ok((session, body)) => {
                 let call = Call {
@@ -70,16 +75,20 @@ impl Handler for Server {
                         .map(str::to_owned),
                     region: signature.map_or_else(|| REGION.to_owned(), |it| it.region),
                 };
-                let result = self.execute(&call, &request, &body).await;
-                result.map_or_else(|failure| failure.response(), |body| format::response(&body))
+                let result = if is_sns {
+                    Box::pin(sns::answer(&call, body, &request_id)).await
+                } else {
+                    self.execute(&call, &request, &body).await.map(|it| format::response(&it))
+                };
+                result.unwrap_or_else(refuse)
             }
             Err(failure) => {
-                let mut response = failure.response();
+                let mut response = refuse(failure);
                 http1::close_after(&mut response);
                 response
             }
         };
-        if let Ok(id) = HeaderValue::try_from(random_id(&*self.env.random)) {
+        if let Ok(id) = HeaderValue::try_from(request_id) {
             response.headers_mut().insert("x-amzn-requestid", id);
         }
         response
@@ -107,7 +116,8 @@ impl Server {
             return Ok((session, request.read_body(limits::BODY_BYTES_MAX).await?));
         }
         let signature = signature.ok_or_else(|| {
-            let reason = "the signature must be for sqs, and cover Host and X-Amz-Target";
+            let reason =
+                "the signature must be for sqs or sns, and cover Host and any X-Amz-Target";
             broker.gate().reject_login(&remote, "", reason)
         })?;
         let login =

@@ -23,10 +23,11 @@ const REGION_BYTES: usize = 64;
 pub(crate) struct Signature {
     pub(crate) key_id: String,
     pub(crate) region: String,
+    pub(crate) is_for_sns: bool,
     pub(crate) signed_at: Timestamp,
     /// The value of `X-Amz-Date`.
     time: String,
-    /// `DAY/REGION/sqs/aws4_request`.
+    /// `DAY/REGION/SERVICE/aws4_request`.
     scope: String,
     /// The names of the signed headers in ascending order, separated by semicolons.
     headers: String,
@@ -34,23 +35,31 @@ pub(crate) struct Signature {
 }
 
 impl Signature {
-    /// Returns `None` unless the signature is for SQS and covers the host and the action.
+    /// Returns `None` unless the signature is for SQS or SNS, and covers the host and the action.
     pub(crate) fn parse(authorization: &str, time: &str) -> Option<Self> {
         let fields = authorization.strip_prefix(ALGORITHM)?;
         let field = |name| fields.split(',').find_map(|field| field.trim().strip_prefix(name));
         let (key_id, scope) = field("Credential=")?.split_once('/')?;
-        let (day, region) = scope.strip_suffix("/sqs/aws4_request")?.split_once('/')?;
+        let (place, service) = scope.strip_suffix("/aws4_request")?.rsplit_once('/')?;
+        let (day, region) = place.split_once('/')?;
+        let required: &[&str] = match service {
+            "sqs" => &["host", "x-amz-target"],
+            // The action is in the body.
+            "sns" => &["host"],
+            _ => return None,
+        };
         let headers = field("SignedHeaders=")?;
         let is_valid = time.get(..8) == Some(day)
             && region.len() <= REGION_BYTES
             // A repeated name would multiply the size of the canonical request.
             && headers.split(';').is_sorted_by(|name, next| name < next)
             && !headers.contains(char::is_uppercase)
-            && ["host", "x-amz-target"].iter().all(|name| headers.split(';').any(|it| it == *name));
+            && required.iter().all(|name| headers.split(';').any(|it| it == *name));
         let civil = DateTime::strptime("%Y%m%dT%H%M%SZ", time).ok().filter(|_| is_valid)?;
         Some(Self {
             key_id: key_id.to_owned(),
             region: region.to_owned(),
+            is_for_sns: service == "sns",
             signed_at: Timestamp::from_millis(
                 Offset::UTC.to_timestamp(civil).ok()?.as_millisecond(),
             ),

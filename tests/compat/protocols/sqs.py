@@ -8,9 +8,9 @@ from botocore.config import Config
 BATCH = 10
 
 
-def connect(address, key=("any", "any"), ca=None, attempts=10):
+def connect(address, key=("any", "any"), ca=None, attempts=10, service="sqs"):
     return boto3.client(
-        "sqs",
+        service,
         endpoint_url=f"{'https' if ca else 'http'}://{address}",
         region_name="us-east-1",
         aws_access_key_id=key[0],

@@ -1,0 +1,245 @@
+//! The actions that publish messages. They store a copy in the topic of each matching queue.
+
+use std::cell::LazyCell;
+
+use duramen_broker::labels::sns::SUBSCRIPTION;
+use duramen_broker::{BrokerError, Operation, PlainRecord, Resource, Session, hashed_id};
+use duramen_queue::headers;
+use futures::StreamExt as _;
+use serde_json::{Value, json};
+
+use super::filter::Work;
+use super::message::Message;
+use super::query::{Request, SentMessage};
+use super::subscription::Subscription;
+use super::topic::SnsTopic;
+use super::xml;
+use crate::attributes::{DELAY, Queue};
+use crate::call::Call;
+use crate::error::{Code, Failure, invalid};
+use crate::message::DEDUPLICATION_ID;
+use crate::send::sequence_number;
+use crate::{format, limits};
+
+/// A subscription, and the indexes of the messages that its filter accepts.
+type Selection = (Subscription, Vec<usize>);
+
+/// The copies for one queue.
+struct Delivery {
+    queue: Queue,
+    is_raw: bool,
+    indexes: Vec<usize>,
+}
+
+pub(super) async fn one(call: &Call, request: Request) -> Result<Value, Failure> {
+    let topic = SnsTopic::open(call, &request.topic_arn, Operation::Write).await?;
+    let message = accept(call, &topic, request.message)?;
+    let published = publish(call, &topic, vec![message]).await?;
+    Ok(result(published.first().ok_or(BrokerError::UnexpectedAnswer)?))
+}
+
+pub(super) async fn batch(call: &Call, request: Request) -> Result<Value, Failure> {
+    format::check_entry_ids(&Vec::from_iter(request.entries.iter().map(|it| it.0.clone())))?;
+    let topic = SnsTopic::open(call, &request.topic_arn, Operation::Write).await?;
+    let (mut ids, mut messages, mut failed) = (Vec::new(), Vec::new(), Vec::new());
+    for (id, sent) in request.entries {
+        match accept(call, &topic, sent) {
+            Ok(message) => {
+                ids.push(id);
+                messages.push(message);
+            }
+            // The later entries would leave a gap in their group.
+            Err(failure) if topic.is_fifo() => return Err(failure),
+            Err(failure) => failed.push(xml::failed_entry(&id, &failure)),
+        }
+    }
+    if messages.iter().map(|it| it.bytes).sum::<usize>() > limits::PUBLISH_BYTES_MAX {
+        let reason = format!("a batch has at most {} bytes", limits::PUBLISH_BYTES_MAX);
+        return Err(Code::BatchRequestTooLong.because(reason));
+    }
+    let published = publish(call, &topic, messages).await?;
+    let successful = published.iter().zip(ids).map(|(message, id)| {
+        let mut entry = result(message);
+        entry["Id"] = id.into();
+        entry
+    });
+    Ok(json!({ "Successful": xml::list(successful), "Failed": xml::list(failed) }))
+}
+
+fn accept(call: &Call, topic: &SnsTopic, sent: SentMessage) -> Result<Message, Failure> {
+    Message::new(sent)?.identify(topic, &*call.env.random)
+}
+
+fn result(message: &Message) -> Value {
+    json!({ "MessageId": message.id, "SequenceNumber": message.sequence_number })
+}
+
+/// Returns the messages once all copies are stored. After an error, some queues may have theirs.
+async fn publish(
+    call: &Call,
+    topic: &SnsTopic,
+    messages: Vec<Message>,
+) -> Result<Vec<Message>, Failure> {
+    call.broker.metadata().check_routes_are_current()?;
+    if topic.stored.is_restoring() {
+        // Its queues may still be missing.
+        return Err(Code::ServiceUnavailable.because("the topic is being restored"));
+    }
+    let mut subscriptions = Vec::new();
+    for (queue, _) in topic.labels(SUBSCRIPTION) {
+        subscriptions.extend(Subscription::read(topic, queue)?);
+    }
+    let has_filters = subscriptions.iter().any(Subscription::has_filter);
+    let selecting = move || select(subscriptions, &messages).map(|it| (it, messages));
+    let (selections, mut messages) = if has_filters {
+        call.env.tasks.compute("sns-filter", selecting).await?
+    } else {
+        selecting()?
+    };
+    let deliveries = address(call, selections)?;
+
+    // One check of the quota covers all copies, or a repeated publish could always stop at the same queue.
+    call.session.writes().admit_unknown().await?;
+    let session = Session::from(call.session.self_metered());
+    if topic.is_fifo() {
+        number(call, &session, topic, &mut messages).await?;
+    }
+    let arn = topic.arn(&call.region);
+    let stores: Vec<_> =
+        deliveries.iter().map(|it| store(call, &session, it, &messages, &arn)).collect();
+    let results: Vec<_> =
+        futures::stream::iter(stores).buffer_unordered(limits::PARALLEL_COPIES).collect().await;
+    results.into_iter().collect::<Result<(), _>>()?;
+    Ok(messages)
+}
+
+/// Applies the filters. Omits the subscriptions that get no message.
+fn select(
+    subscriptions: Vec<Subscription>,
+    messages: &[Message],
+) -> Result<Vec<Selection>, Failure> {
+    let filters = subscriptions.iter().map(Subscription::filter).collect::<Result<Vec<_>, _>>()?;
+    let mut selections: Vec<Selection> =
+        subscriptions.into_iter().map(|it| (it, Vec::new())).collect();
+    let work = Work::default();
+    for (at, message) in messages.iter().enumerate() {
+        let body =
+            LazyCell::new(|| serde_json::from_slice::<Value>(&message.text).unwrap_or_default());
+        let attributes = LazyCell::new(|| message.attribute_values());
+        for ((subscription, indexes), filter) in selections.iter_mut().zip(&filters) {
+            if !subscription.has_filter()
+                || filter
+                    .accepts(if subscription.filters_body { &body } else { &attributes }, &work)
+            {
+                indexes.push(at);
+            }
+        }
+    }
+    if work.is_exceeded() {
+        return Err(invalid(
+            "the topic's filter policies need too many comparisons for these messages",
+        ));
+    }
+    selections.retain(|(_, indexes)| !indexes.is_empty());
+    Ok(selections)
+}
+
+/// Finds the queues, and authorizes all copies before the first one is stored.
+fn address(call: &Call, selections: Vec<Selection>) -> Result<Vec<Delivery>, Failure> {
+    let mut deliveries = Vec::new();
+    for (subscription, indexes) in selections {
+        let mut queue = find_queue(call, &subscription.queue)?;
+        if let Some(name) = subscription.dead_queue.filter(|_| queue.is_none()) {
+            queue = find_queue(call, &name)?;
+        }
+        if let Some(queue) = queue {
+            call.session.authorize(Operation::Write, Resource::Topic(&queue.name))?;
+            deliveries.push(Delivery { queue, is_raw: subscription.is_raw, indexes });
+        }
+    }
+    Ok(deliveries)
+}
+
+/// Returns a queue that reads the topic with its name, or `None` if the queue is missing.
+pub(super) fn find_queue(call: &Call, name: &str) -> Result<Option<Queue>, Failure> {
+    let (queue, topic) = call
+        .broker
+        .metadata()
+        .read(|state| (state.queues().get(name).cloned(), state.topic(name).map(|it| it.id)))?;
+    // A queue that is being deleted loses its topic first.
+    let Some(queue) = queue.filter(|it| !it.topics.is_empty() || it.holder.is_some()) else {
+        return Ok(None);
+    };
+    if !topic.is_some_and(|id| queue.topics.contains_key(&id)) {
+        return Err(invalid(format!("the queue {name:?} does not read the topic with its name")));
+    }
+    Queue::new(name.to_owned(), queue.settings.clone(), Vec::new()).map(Some)
+}
+
+/// Gives each message the offset of an empty record in the FIFO topic as its sequence number.
+async fn number(
+    call: &Call,
+    session: &Session,
+    topic: &SnsTopic,
+    messages: &mut [Message],
+) -> Result<(), Failure> {
+    let record = |it: &Message| PlainRecord {
+        key: it.group.clone().map(Into::into),
+        ..PlainRecord::default()
+    };
+    let records = messages.iter().map(record).collect();
+    let positions = call.broker.log().publish(session, &topic.stored.name, records).await?;
+    for (message, position) in messages.iter_mut().zip(positions) {
+        message.sequence_number = Some(sequence_number(position.offset));
+    }
+    Ok(())
+}
+
+async fn store(
+    call: &Call,
+    session: &Session,
+    delivery: &Delivery,
+    messages: &[Message],
+    topic_arn: &str,
+) -> Result<(), Failure> {
+    let records: Vec<_> =
+        delivery.indexes.iter().map(|at| copy(call, delivery, &messages[*at], topic_arn)).collect();
+    session.writes().count(records.iter().map(PlainRecord::memory_bytes).sum());
+    match call.broker.log().publish(session, &delivery.queue.name, records).await {
+        // The queue was deleted during the call.
+        Ok(_) | Err(BrokerError::UnknownTopic { .. }) => Ok(()),
+        Err(error) => {
+            let Failure { code, message } = error.into();
+            Err(code.because(format!(
+                "could not store in the queue {:?}: {message}",
+                delivery.queue.name
+            )))
+        }
+    }
+}
+
+fn copy(
+    call: &Call,
+    Delivery { queue, is_raw, .. }: &Delivery,
+    message: &Message,
+    topic_arn: &str,
+) -> PlainRecord {
+    let mut record =
+        PlainRecord { key: message.group.clone().map(Into::into), ..PlainRecord::default() };
+    // With one id, a dead-letter queue that several queues share would skip all copies but the first.
+    record.set_header(headers::MESSAGE_ID, hashed_id(&format!("{} {}", queue.name, message.id)));
+    if let Some(id) = &message.deduplication_id {
+        record.set_header(DEDUPLICATION_ID, id.clone());
+    }
+    let seconds = queue.number(&DELAY);
+    if seconds > 0 {
+        record.set_header(headers::DELAY, (seconds * 1_000).to_string());
+    }
+    if *is_raw {
+        message.attributes.clone().add_to(&mut record);
+        record.value = Some(message.text.clone());
+    } else {
+        record.value = Some(message.envelope(topic_arn, call.now_ms()));
+    }
+    call.with_origin(record)
+}
