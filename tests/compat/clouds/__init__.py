@@ -1,1 +1,1 @@
-"""The test suites of SQS, Pub/Sub and Azure Storage Queue."""
+"""The test suites of SQS, SNS, Pub/Sub and Azure Storage Queue."""

@@ -22,6 +22,7 @@ CACHE = HERE.parents[2] / "target/compat/clouds"
 SUITES = {
     "pubsub": ("google_cloud_pubsub-2.44.1", ".", "tests/system.py --no-flaky-report"),
     "sqs": ("moto-5.2.7", ".", "tests/test_sqs/test_sqs.py tests/test_sqs/test_sqs_message_attributes.py"),
+    "sns": ("moto-5.2.7", ".", " ".join(f"tests/test_sns/test_{it}.py" for it in ["publishing", "publish_batch", "subscriptions", "topics"])),
     # The files that are ignored test how the client parses the host names of Azure, and call no server.
     "azure": ("azure_storage_queue-12.18.2", "tests", ". --asyncio-mode=auto --ignore=perfstress_tests --ignore-glob=*_client*"),
 }
