@@ -12,6 +12,7 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use duramen_client::Client;
+use duramen_types::FeatureLevel;
 use futures::future::join_all;
 use tokio::time::sleep;
 
@@ -99,7 +100,10 @@ pub(super) async fn run(world: &World, client: &Client) {
     let mut drivers = Vec::new();
     for cloud in Cloud::of(&world.plan) {
         let service: Box<dyn Service> = match cloud {
-            Cloud::Sqs => Box::new(Sqs { is_fifo: rng.percent(60) }),
+            Cloud::Sqs => Box::new(Sqs {
+                is_fifo: rng.percent(60),
+                has_topic: world.plan.level >= FeatureLevel::FOURTEEN,
+            }),
             Cloud::PubSub => {
                 Box::new(PubSub { is_ordered: rng.percent(50), is_exactly_once: rng.percent(50) })
             }

@@ -1,4 +1,4 @@
-//! The JSON protocol of Amazon SQS.
+//! The JSON protocol of Amazon SQS, and the Query protocol of SNS.
 
 use http::Request;
 use serde_json::{Value, json};
@@ -7,12 +7,39 @@ use super::{BATCH, Call, LEASE_SECONDS, Letter, Line, Outcome, Promises, Receive
 
 pub(super) struct Sqs {
     pub(super) is_fifo: bool,
+    /// Whether every second message is published to an SNS topic with the queue's name.
+    pub(super) has_topic: bool,
 }
 
 impl Sqs {
     async fn call(&self, line: &Line, action: &str, mut request: Value) -> Outcome<Value> {
         request["QueueUrl"] = url(self.queue()).into();
         call(line, action, request).await
+    }
+
+    async fn call_topic(&self, line: &Line, action: &str, parameters: &str) -> Outcome {
+        let head = Request::post("/").header("content-type", "application/x-www-form-urlencoded");
+        let body =
+            format!("Action={action}&TopicArn=arn:aws:sns:r:0:{}&{parameters}", self.queue());
+        line.request(head, body).await.map(drop)
+    }
+
+    async fn subscribe(&self, line: &Line) -> Outcome {
+        let attribute =
+            |name, value| format!("Attributes.entry.1.key={name}&Attributes.entry.1.value={value}");
+        let topic = format!("Name={}&{}", self.queue(), attribute("FifoTopic", self.is_fifo));
+        self.call_topic(line, "CreateTopic", &topic).await?;
+        let raw = attribute("RawMessageDelivery", true);
+        let subscription = format!("Protocol=sqs&Endpoint=arn:aws:sqs:r:0:{}&{raw}", self.queue());
+        self.call_topic(line, "Subscribe", &subscription).await
+    }
+
+    async fn publish(&self, line: &Line, Letter { number, group, text }: &Letter) -> Outcome {
+        let mut message = format!("Message={text}");
+        if self.is_fifo {
+            message += &format!("&MessageGroupId={group}&MessageDeduplicationId={number}");
+        }
+        self.call_topic(line, "Publish", &message).await
     }
 }
 
@@ -48,12 +75,16 @@ impl Service for Sqs {
                 attributes["FifoQueue"] = "true".into();
             }
             let request = json!({ "QueueName": self.queue(), "Attributes": attributes });
-            self.call(line, "CreateQueue", request).await.map(drop)
+            self.call(line, "CreateQueue", request).await?;
+            if self.has_topic { self.subscribe(line).await } else { Ok(()) }
         })
     }
 
     fn send<'a>(&'a self, line: &'a Line, letter: &'a Letter) -> Call<'a> {
         Box::pin(async move {
+            if self.has_topic && letter.number % 2 == 1 {
+                return self.publish(line, letter).await;
+            }
             let mut request = json!({ "MessageBody": letter.text });
             if self.is_fifo {
                 request["MessageGroupId"] = letter.group.as_str().into();
