@@ -103,7 +103,7 @@ impl Declared {
 
     /// Returns the priority with which the queue delivers a message.
     pub(crate) fn priority(&self, published: u8) -> u8 {
-        let is_normal = self.has_two_priorities() && published <= limits::NORMAL_PRIORITY_MAX;
+        let is_normal = self.has_two_priorities() && published <= limits::HIGHEST_NORMAL_PRIORITY;
         if is_normal { 0 } else { published }
     }
 

@@ -124,7 +124,7 @@ pub(crate) const STREAM_PATIENCE: Duration = Duration::from_secs(1);
 pub(crate) const STREAM_FILTER_BYTES: usize = 4 << 10;
 
 /// The highest priority that a quorum queue treats as normal.
-pub(crate) const NORMAL_PRIORITY_MAX: u8 = 4;
+pub(crate) const HIGHEST_NORMAL_PRIORITY: u8 = 4;
 
 /// Size of the pattern that filters a list of the management API.
 pub(crate) const NAME_PATTERN_BYTES: usize = 1 << 10;

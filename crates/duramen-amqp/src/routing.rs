@@ -118,7 +118,7 @@ impl Node {
         routes: &mut [Route],
     ) -> Result<(), Failure> {
         let priority = message.properties.priority().unwrap_or(0);
-        if priority <= limits::NORMAL_PRIORITY_MAX || !self.has_level_fourteen() {
+        if priority <= limits::HIGHEST_NORMAL_PRIORITY || !self.has_level_fourteen() {
             return Ok(());
         }
         for route in routes {

@@ -5,8 +5,13 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 
 use crate::labels::{self, Labelled, Settings};
-use crate::limits::{ITEM_BYTES, TOPOLOGY_BYTES_MAX, TOPOLOGY_ITEM_BYTES_MAX};
-use crate::{Binding, Change, Declaration, Destination, Topology, TopologyError, names};
+use crate::limits::{
+    ITEM_BYTES, POLICIES_BYTES_MAX, POLICIES_MAX, TOPOLOGY_BYTES_MAX, TOPOLOGY_ITEM_BYTES_MAX,
+};
+use crate::{
+    Binding, Change, Declaration, Destination, Policy, PolicyId, PolicyRole, Topology,
+    TopologyError, names,
+};
 
 fn exchange(name: &str) -> Declaration {
     Declaration { name: name.into(), id: 7, is_auto_delete: true, ..Declaration::default() }
@@ -156,4 +161,25 @@ fn label_has_a_fixed_format() {
         (key.as_str(), value.as_str()),
         ("label.amqp.to.a0f43a2ad1c20705", "7f my%20queue a.%25 ")
     );
+}
+
+#[test]
+fn policies_are_limited_and_survive_their_encoding() {
+    let set = |numbers: std::ops::Range<usize>, pattern_bytes: usize| {
+        let policy = |number: usize| Policy {
+            id: PolicyId { host: "/".into(), role: PolicyRole::User, name: number.to_string() },
+            pattern: "a".repeat(pattern_bytes),
+            target: "all".into(),
+            priority: -1,
+            definition: "{}".into(),
+        };
+        Change::SetPolicies(numbers.map(policy).collect())
+    };
+    let full = built([set(0..POLICIES_MAX, 1)]);
+    assert_eq!(Topology::decode(&full.encode()).as_ref(), Some(&full));
+    assert_eq!(full.check(&set(0..1, 2), |_| true), Ok(()));
+    for change in [set(POLICIES_MAX..POLICIES_MAX + 1, 1), set(0..32, POLICIES_BYTES_MAX / 32)] {
+        assert_eq!(full.check(&change, |_| true), Err(TopologyError::TooManyPolicies));
+    }
+    assert_eq!(set(7..8, 1).encode(), b"\x06\x01\x01/\x00\x017\x01a\x03all\x01\x02{}");
 }

@@ -49,6 +49,9 @@ const CALLS: [(&str, &[&str]); 12] = [
             "duramen-pubsub/src/validation.rs",
             // Only sets labels with it, for a client that may create or delete the queue.
             "duramen-broker/src/queues/own_topic.rs",
+            // These apply a policy with it, after a read of the current metadata.
+            "duramen-broker/src/queues/policies.rs",
+            "duramen-broker/src/queues/streams.rs",
         ],
     ),
 ];
