@@ -51,7 +51,10 @@ def processing(record: Record, tracer: trace.Tracer | None = None) -> Iterator[t
 
 @contextmanager
 def sending(topic: str, tracer: trace.Tracer | None = None) -> Iterator[dict[str, str]]:
-    """Runs a block in a span for the sending of records, as a child of the current one. Give a producer's records the headers that it yields; an outbox adds them itself."""
+    """Runs a block in a span for the sending of records, as a child of the current one.
+
+    Give a producer's records the headers that it yields; an outbox adds them itself.
+    """
     with _tracer(tracer).start_as_current_span(f"send {topic}", kind=trace.SpanKind.PRODUCER, attributes=_attributes("send", topic)) as span, _passing_on(span):
         yield _headers(span)
 
