@@ -1,12 +1,10 @@
 //! Applies `--filter`, which has the language of the console's search, to records.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use duramen_client::ConsumerRecord;
 use duramen_queue::Filter;
 use duramen_record::PlainRecord;
-use serde_json::value::RawValue;
+use duramen_report::spelling;
 
 use crate::error::CliError;
 use crate::render::Shown;
@@ -47,16 +45,7 @@ impl RecordFilter {
 
 /// Returns a field of a JSON text as it is written, but a string without its quotes.
 fn field(json: &[u8], path: &str) -> Option<String> {
-    let mut text = str::from_utf8(json).ok()?;
-    for name in path.split('.') {
-        let child = match serde_json::from_str::<Vec<&RawValue>>(text) {
-            Ok(items) => *items.get(name.parse::<usize>().ok()?)?,
-            Err(_) => {
-                serde_json::from_str::<BTreeMap<String, &RawValue>>(text).ok()?.remove(name)?
-            }
-        };
-        text = child.get();
-    }
+    let text = path.split('.').try_fold(str::from_utf8(json).ok()?, spelling::child)?;
     Some(serde_json::from_str::<String>(text).unwrap_or_else(|_| text.to_owned()))
 }
 

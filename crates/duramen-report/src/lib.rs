@@ -9,6 +9,7 @@ pub mod numbers;
 pub mod objects;
 pub mod session;
 pub mod shell;
+pub mod spelling;
 pub mod tier;
 pub mod trace;
 

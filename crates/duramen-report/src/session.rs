@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use schemars::JsonSchema;
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
-use serde_json::value::RawValue;
+
+use crate::spelling;
 
 /// A session with a state. The fields are a stable interface.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -35,9 +37,9 @@ pub struct TimeoutJson {
 /// What the SDKs store for a saga.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Saga<'a> {
-    #[serde(borrow)]
-    state: &'a RawValue,
+struct Saga {
+    #[serde(rename = "state")]
+    _state: IgnoredAny,
     timeouts: BTreeMap<String, Pending>,
 }
 
@@ -54,9 +56,11 @@ impl SessionStateJson {
         let mut timeouts = Vec::new();
         // Serde would also take an array for a struct.
         if stored.starts_with(b"{")
-            && let Ok(saga) = serde_json::from_slice::<Saga<'_>>(stored)
+            && let Ok(saga) = serde_json::from_slice::<Saga>(stored)
+            && let Some(own) =
+                str::from_utf8(stored).ok().and_then(|it| spelling::child(it, "state"))
         {
-            state = saga.state.get().as_bytes();
+            state = own.as_bytes();
             let pending = saga.timeouts.into_iter();
             timeouts.extend(pending.map(|(name, it)| TimeoutJson { name, due: it.due }));
             timeouts.sort_by_key(|it| it.due);

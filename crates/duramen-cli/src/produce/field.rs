@@ -1,11 +1,9 @@
 //! Finds the key and the timestamp in a JSON value. Numbers keep their digits.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use duramen_client::Timestamp;
 use duramen_command::output;
-use serde_json::value::RawValue;
+use duramen_report::spelling::{child, members};
 
 use super::dates::Times;
 use super::parse::LineError;
@@ -13,9 +11,9 @@ use super::parse::LineError;
 /// The names that an error lists.
 const LISTED_FIELDS: usize = 20;
 
-pub(super) fn key(json: &RawValue, field: &str) -> Result<Option<Bytes>, LineError> {
+pub(super) fn key(json: &str, field: &str) -> Result<Option<Bytes>, LineError> {
     let value = find(json, field)?;
-    if value.get().starts_with(['[', '{']) {
+    if value.starts_with(['[', '{']) {
         return Err(LineError::NoKey { field: field.to_owned() });
     }
     Ok(text(value)?.map(Bytes::from))
@@ -23,7 +21,7 @@ pub(super) fn key(json: &RawValue, field: &str) -> Result<Option<Bytes>, LineErr
 
 /// Says how the time was understood, if its spelling is unusual and new.
 pub(super) fn timestamp(
-    json: &RawValue,
+    json: &str,
     field: &str,
     times: &mut Times,
 ) -> Result<Option<Timestamp>, LineError> {
@@ -31,7 +29,7 @@ pub(super) fn timestamp(
     let Some(text) = text(value)? else { return Ok(None) };
     let (at, note) = times.read(&text).map_err(|problem| LineError::NoTime {
         field: field.to_owned(),
-        found: value.get().to_owned(),
+        found: value.to_owned(),
         problem,
     })?;
     if let Some(note) = note {
@@ -41,37 +39,25 @@ pub(super) fn timestamp(
 }
 
 /// Returns a string's content, `None` for null, and any other value as it is written.
-fn text(value: &RawValue) -> serde_json::Result<Option<String>> {
-    if value.get().starts_with(['"', 'n']) {
-        serde_json::from_str(value.get())
+fn text(value: &str) -> serde_json::Result<Option<String>> {
+    if value.starts_with(['"', 'n']) {
+        serde_json::from_str(value)
     } else {
-        Ok(Some(value.get().to_owned()))
+        Ok(Some(value.to_owned()))
     }
 }
 
-fn members(json: &RawValue) -> BTreeMap<String, &RawValue> {
-    serde_json::from_str(json.get()).unwrap_or_default()
-}
-
 /// Finds a field by its name, or by a JSON pointer (RFC 6901) if it starts with a slash.
-fn lookup<'a>(json: &'a RawValue, field: &str) -> Option<&'a RawValue> {
-    let Some(pointer) = field.strip_prefix('/') else { return members(json).remove(field) };
-    pointer.split('/').try_fold(json, |parent, step| {
-        if parent.get().starts_with('[') {
-            serde_json::from_str::<Vec<&RawValue>>(parent.get())
-                .ok()?
-                .get(step.parse::<usize>().ok()?)
-                .copied()
-        } else {
-            members(parent).remove(&step.replace("~1", "/").replace("~0", "~"))
-        }
-    })
+fn lookup<'a>(json: &'a str, field: &str) -> Option<&'a str> {
+    let Some(pointer) = field.strip_prefix('/') else { return members(json)?.remove(field) };
+    let mut steps = pointer.split('/');
+    steps.try_fold(json, |parent, step| child(parent, &step.replace("~1", "/").replace("~0", "~")))
 }
 
-fn find<'a>(json: &'a RawValue, field: &str) -> Result<&'a RawValue, LineError> {
+fn find<'a>(json: &'a str, field: &str) -> Result<&'a str, LineError> {
     lookup(json, field).ok_or_else(|| {
         let pointer = format!("/{}", field.trim_start_matches(['$', '.']).replace('.', "/"));
-        let names: Vec<_> = members(json).into_keys().collect();
+        let names: Vec<_> = members(json).unwrap_or_default().into_keys().collect();
         let similar = names.iter().find(|it| it.eq_ignore_ascii_case(field));
         let advice = match lookup(json, &pointer).map(|_| &pointer).or(similar) {
             Some(other) => format!("did you mean {other}?"),

@@ -98,9 +98,10 @@ impl LineParser {
                 record.headers.extend_from_slice(&self.headers);
             }
             LineFormat::Json | LineFormat::Array | LineFormat::Csv | LineFormat::Tsv => {
-                let json =
-                    serde_json::from_str(str::from_utf8(&line).map_err(|_| LineError::NotText)?)
-                        .map_err(|error| not_json(&line, error))?;
+                let json = duramen_report::spelling::value(
+                    str::from_utf8(&line).map_err(|_| LineError::NotText)?,
+                )
+                .map_err(|error| not_json(&line, error))?;
                 if let Some(field) = &self.key_field {
                     record.key = field::key(json, field)?;
                 }

@@ -2,7 +2,6 @@
 
 use std::borrow::Cow;
 use std::cell::{Cell, LazyCell};
-use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use duramen_broker::{BrokerError, PlainRecord};
@@ -10,7 +9,6 @@ use duramen_queue::Filter;
 use duramen_schema::{Form, JsonSize};
 use duramen_types::Timestamp;
 use serde_json::Value;
-use serde_json::value::RawValue;
 
 use super::format::{Known, Part};
 use crate::limits;
@@ -116,15 +114,7 @@ fn field(text: &[u8], tree: &Value, path: &str) -> Option<Bytes> {
 
 /// Returns a field as it is written.
 fn spelling<'a>(text: &'a [u8], path: &str) -> Option<&'a str> {
-    path.split('.').try_fold(str::from_utf8(text).ok()?, |parent, name| {
-        let child = match serde_json::from_str::<Vec<&RawValue>>(parent) {
-            Ok(items) => *items.get(name.parse::<usize>().ok()?)?,
-            Err(_) => {
-                serde_json::from_str::<BTreeMap<String, &RawValue>>(parent).ok()?.remove(name)?
-            }
-        };
-        Some(child.get())
-    })
+    path.split('.').try_fold(str::from_utf8(text).ok()?, duramen_report::spelling::child)
 }
 
 #[cfg(test)]
