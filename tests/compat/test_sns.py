@@ -336,3 +336,14 @@ def test_label_of_a_subscription_needs_the_same_permissions_in_other_protocols(s
     assert attempt("topic alter sns.own --config label.sns.subscription.mine={}") == ""
     for label in ["subscription.foreign={}", "redrive.mine=foreign"]:
         assert "no permission for write" in attempt(f"topic alter sns.own --config label.sns.{label}")
+
+
+def test_body_filter_neither_drops_valid_json_nor_parses_its_strings(sns, sqs):
+    topic, queue = Topic(sns), Queue(sqs)
+    topic.subscribe(queue, FilterPolicy='{"k": ["pay"]}', FilterPolicyScope="MessageBody", **RAW)
+    for odd in '"\\ud83d"', "1e999":
+        with pytest.raises(ClientError, match="cannot read"):
+            topic.publish('{"k": "pay", "n": ' + odd + "}")
+    for message in "no JSON", json.dumps({"$serde_json::private::RawValue": '{"k": "pay"}'}), '{"k": "pay"}':
+        topic.publish(message)
+    assert bodies(queue.take()) == ['{"k": "pay"}']

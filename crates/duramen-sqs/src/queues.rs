@@ -40,10 +40,7 @@ impl Call {
         settings.extend(requested.clone());
         settings.extend(attributes::tag_settings(&request.tags)?);
         settings.extend(TIMES.map(|it| self.timestamp(it)));
-        if self.broker.queues().create_queue_with_topic(&self.session, name, settings).await? {
-            // A publish of SNS skips a subscribed queue that its node does not know.
-            self.broker.metadata().spread().await;
-        } else {
+        if !self.broker.queues().create_queue_with_topic(&self.session, name, settings).await? {
             let old = self.open(name).await?;
             if old.sources.is_empty() {
                 let reason = "the queue exists without a topic: delete the queue, then create it";

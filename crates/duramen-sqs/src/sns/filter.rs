@@ -200,6 +200,8 @@ impl Test {
         }
         match self {
             Self::AnythingBut(tests) => !tests.iter().any(|it| it.passes(value, work)),
+            // Beyond 53 bits, neighboring whole numbers have the same float.
+            Self::Equals(wanted) if !value.is_f64() && !wanted.is_f64() => value == wanted,
             Self::Equals(wanted) => match (value.as_f64(), wanted.as_f64()) {
                 (Some(number), Some(wanted)) => compare(number, wanted).is_eq(),
                 _ => value == wanted,
@@ -311,9 +313,9 @@ mod tests {
             (json!("a"), json!(["b", ["a"]]), json!("A")),
             (json!(100), json!(1e2), json!("100")),
             (
-                json!(9_007_199_254_740_991_u64),
-                json!(9_007_199_254_740_991_u64),
-                json!(9_007_199_254_740_990_u64),
+                json!(9_007_199_254_740_993_u64),
+                json!(9_007_199_254_740_993_u64),
+                json!(9_007_199_254_740_992_u64),
             ),
             (json!(null), json!(null), json!([])),
             (json!(true), json!(true), json!("true")),

@@ -32,6 +32,8 @@ pub(crate) struct Message {
     /// The size as SNS counts it.
     pub(super) bytes: usize,
     subject: Option<String>,
+    /// The whole message, if `text` is only its part for queues.
+    structured: Option<String>,
     /// All subscriptions share it.
     envelope: OnceLock<Bytes>,
 }
@@ -55,9 +57,9 @@ impl Message {
         check_subject(sent.subject.as_deref())?;
         checked_id("MessageGroupId", sent.group.as_deref())?;
         checked_id("MessageDeduplicationId", sent.deduplication_id.as_deref())?;
-        let text = match sent.structure.as_deref() {
-            None => sent.text,
-            Some("json") => text_for_queues(&sent.text)?,
+        let (text, structured) = match sent.structure.as_deref() {
+            None => (sent.text, None),
+            Some("json") => (text_for_queues(&sent.text)?, Some(sent.text)),
             Some(_) => return Err(invalid("the only MessageStructure is json")),
         };
         Ok(Self {
@@ -67,6 +69,7 @@ impl Message {
             deduplication_id: sent.deduplication_id,
             bytes,
             subject: sent.subject,
+            structured,
             ..Self::default()
         })
     }
@@ -87,7 +90,8 @@ impl Message {
         let id = match self.deduplication_id.take() {
             Some(id) => id,
             None if topic.attribute("ContentBasedDeduplication") == Some("true") => {
-                Digest::of(&self.text).to_hex()
+                Digest::of(self.structured.as_ref().map_or(&self.text[..], String::as_bytes))
+                    .to_hex()
             }
             None => {
                 return Err(invalid(
@@ -107,7 +111,8 @@ impl Message {
         let value = |it: &Attribute| {
             let text = it.to_text();
             if it.kind().starts_with("Number") {
-                return text.parse::<f64>().map_or(Value::Null, Value::from);
+                let whole = text.parse::<i64>().map(Value::from);
+                return whole.or_else(|_| text.parse::<f64>().map(Value::from)).unwrap_or_default();
             }
             if it.kind() == "String.Array" {
                 return serde_json::from_str(&text).unwrap_or_else(|_| text.as_str().into());

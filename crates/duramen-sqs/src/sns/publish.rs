@@ -6,6 +6,7 @@ use duramen_broker::labels::sns::SUBSCRIPTION;
 use duramen_broker::{BrokerError, Operation, PlainRecord, Resource, Session, hashed_id};
 use duramen_queue::headers;
 use futures::StreamExt as _;
+use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
 use super::filter::Work;
@@ -96,6 +97,10 @@ async fn publish(
     } else {
         selecting()?
     };
+    if lacks_queue(call, &selections)? {
+        // Another node may have created it a moment ago.
+        call.broker.metadata().refresh().await?;
+    }
     let deliveries = address(call, selections)?;
 
     // One check of the quota covers all copies, or a repeated publish could always stop at the same queue.
@@ -119,12 +124,12 @@ fn select(
     messages: &[Message],
 ) -> Result<Vec<Selection>, Failure> {
     let filters = subscriptions.iter().map(Subscription::filter).collect::<Result<Vec<_>, _>>()?;
+    let reads_bodies = subscriptions.iter().any(|it| it.has_filter() && it.filters_body);
     let mut selections: Vec<Selection> =
         subscriptions.into_iter().map(|it| (it, Vec::new())).collect();
     let work = Work::default();
     for (at, message) in messages.iter().enumerate() {
-        let body =
-            LazyCell::new(|| serde_json::from_slice::<Value>(&message.text).unwrap_or_default());
+        let body = if reads_bodies { parse_body(&message.text)? } else { Value::Null };
         let attributes = LazyCell::new(|| message.attribute_values());
         for ((subscription, indexes), filter) in selections.iter_mut().zip(&filters) {
             if !subscription.has_filter()
@@ -144,6 +149,17 @@ fn select(
     Ok(selections)
 }
 
+/// No filter matches a text that is not JSON. Valid JSON that cannot be tested must not vanish in that way.
+fn parse_body(text: &[u8]) -> Result<Value, Failure> {
+    match serde_json::from_slice(text) {
+        Ok(body) => Ok(body),
+        Err(error) if serde_json::from_slice::<IgnoredAny>(text).is_ok() => {
+            Err(invalid(format!("a filter policy cannot read the message: {error}")))
+        }
+        Err(_) => Ok(Value::Null),
+    }
+}
+
 /// Finds the queues, and authorizes all copies before the first one is stored.
 fn address(call: &Call, selections: Vec<Selection>) -> Result<Vec<Delivery>, Failure> {
     let mut deliveries = Vec::new();
@@ -158,6 +174,15 @@ fn address(call: &Call, selections: Vec<Selection>) -> Result<Vec<Delivery>, Fai
         }
     }
     Ok(deliveries)
+}
+
+fn lacks_queue(call: &Call, selections: &[Selection]) -> Result<bool, Failure> {
+    for (subscription, _) in selections {
+        if find_queue(call, &subscription.queue)?.is_none() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Returns a queue that reads the topic with its name, or `None` if the queue is missing.
