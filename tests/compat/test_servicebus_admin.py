@@ -10,7 +10,9 @@ from azure.core.exceptions import HttpResponseError, ResourceExistsError, Resour
 from azure.servicebus import ServiceBusClient, ServiceBusMessage
 from azure.servicebus.management import AuthorizationRule, CorrelationRuleFilter, FalseRuleFilter, SqlRuleAction, SqlRuleFilter
 from conftest import Cluster
+from secured import wait_for
 from servicebus_helpers import admin_client, peek, receive, send, subscribe, texts
+from signing import run
 
 
 @pytest.fixture(scope="module")
@@ -237,3 +239,23 @@ def test_dev_does_not_restore_a_deleted_rule(tmp_path):
                 admin.delete_rule("t", "s", left[0])
         finally:
             started.stop()
+
+
+def test_dead_letters_that_expire_in_subscriptions_stop_circling(cluster, bus, admin, name):
+    topics = [f"{name}-p", f"{name}-q"]
+    for topic in topics:
+        admin.create_topic(topic)
+    expiring = {"default_message_time_to_live": timedelta(seconds=1), "dead_lettering_on_message_expiration": True}
+    for topic, other in topics, topics[::-1]:
+        admin.create_subscription(topic, "s", forward_dead_lettered_messages_to=other, **expiring)
+    with bus.get_topic_sender(topics[0]) as sender:
+        sender.send_messages(ServiceBusMessage("again"))
+
+    def first_partition(line):
+        return json.loads(run(cluster, f"{line} --json"))["partitions"][0]
+
+    def counts():
+        records = [first_partition(f"topic describe {it}")["high_watermark"] for it in topics]
+        return records, first_partition(f"queue describe {topics[1]}/subscriptions/s")["dead"]
+
+    wait_for(lambda: counts() == ([3, 3], 1))
