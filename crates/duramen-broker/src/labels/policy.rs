@@ -1,7 +1,7 @@
 //! The keys of RabbitMQ's policies, and the labels that they give to a queue.
 //!
 //! A policy replaces the label of an argument, so the settings follow as they do for a declaration.
-//! The declared value moves to a label with [`DECLARED`].
+//! The declared value moves to a label `label.amqp.declared.KEY`.
 
 use duramen_metadata::{DeadExchange, Queue, QueueChange, Settings};
 use duramen_queue::keys::{self, DeadLetters};
@@ -25,7 +25,7 @@ pub type Definition = Map<String, Value>;
 /// The key for exchanges.
 pub(crate) const ALTERNATE: &str = "alternate-exchange";
 
-/// Of a quorum queue: it has [`DEFAULT_DELIVERY_LIMIT`], unless a policy gives another.
+/// Of a quorum queue: it has a delivery limit of 20, unless a policy gives another.
 pub const HAS_DEFAULT_LIMIT: &str = "label.amqp.has-default-limit";
 const DEFAULT_DELIVERY_LIMIT: &str = "20";
 
