@@ -153,3 +153,6 @@ pub(crate) const LISTED_FAILURES: usize = 40;
 
 /// Pushes that fail in a row before the log has a warning.
 pub(crate) const PUSH_FAILURES_UNLOGGED: u32 = 5;
+
+/// How long a refused request of the REST API may go on sending, so that its client gets the answer.
+pub(crate) const DISCARD_TIME: Duration = Duration::from_secs(1);

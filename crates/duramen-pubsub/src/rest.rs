@@ -4,6 +4,7 @@
 mod binding;
 mod failure;
 mod routes;
+mod unread;
 
 use std::sync::Arc;
 
@@ -22,6 +23,7 @@ use tonic::body::Body;
 use tonic::service::AxumBody;
 
 pub(crate) use self::binding::Binding;
+pub(crate) use self::unread::SharedBody;
 use crate::decode::Shape;
 use crate::error::CallError;
 use crate::inflate::inflate;

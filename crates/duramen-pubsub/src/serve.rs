@@ -22,7 +22,7 @@ use crate::call::{Call, Node};
 use crate::decode::Shape;
 use crate::error::CallError;
 use crate::push_hosts::PushHosts;
-use crate::rest::{self, Exchange};
+use crate::rest::{self, Exchange, SharedBody};
 use crate::window::Windows;
 use crate::{
     acknowledge, iam, inflate, pull, push, schemas, seek, snapshots, stream, subscriptions, topics,
@@ -121,13 +121,18 @@ async fn answer_grpc(node: Arc<Node>, request: Request<Body>) -> Response<Body> 
 async fn answer_rest(node: Arc<Node>, request: Request<Body>) -> Response<Body> {
     let account = Account::of(&request);
     let (head, body) = request.into_parts();
+    let is_http2 = head.version == http::Version::HTTP_2;
+    let shared = SharedBody::new(body);
     let answered = match Exchange::open(&head, &node.env.tasks, &account) {
         Ok(exchange) => {
-            let request = Request::from_parts(head, body);
+            let request = Request::from_parts(head, shared.body());
             answer(node, exchange.method(), request, Some(Arc::new(exchange))).await
         }
         Err(error) => Err(error),
     };
+    if answered.is_err() && is_http2 {
+        shared.discard_rest().await;
+    }
     answered.unwrap_or_else(|error| rest::failure(&error, &account))
 }
 
