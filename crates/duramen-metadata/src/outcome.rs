@@ -174,7 +174,7 @@ pub enum Refusal {
     UnknownQueue,
     /// There would be too many queues, or too many topics in one.
     #[error(
-        "a cluster has at most {QUEUES_MAX} queues of at most {QUEUE_TOPICS_MAX} topics each, or one with sessions"
+        "a cluster has at most {QUEUES_MAX} queues of at most {QUEUE_TOPICS_MAX} topics each, and a queue with sessions reads one topic"
     )]
     QueueLimit,
     /// The labels of a topic, of a queue or of the cluster would be too large.
