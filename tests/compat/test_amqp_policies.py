@@ -56,7 +56,7 @@ def test_queue_of_an_earlier_version_gets_no_delivery_limit(cluster, api, sender
         fresh(sender).queue_declare(f"{name}.new", durable=True, arguments={"x-queue-type": "quorum", "x-delivery-limit": -1})
 
 
-@pytest.mark.parametrize("chosen", ["ttl=1h", "max.length=1000", "max.deliveries=7", "idle.timeout=1h", "dead.exchange=mine", "dead.letters=keep"])
+@pytest.mark.parametrize("chosen", ["ttl=1h", "max.length=1000", "max.deliveries=7", "idle.timeout=1h", "dead.exchange=amq.fanout", "dead.letters=keep"])
 def test_policy_spares_what_a_user_has_set(cluster, api, sender, name, chosen):
     def settings():
         described = json.loads(duramen(cluster, f"queue describe {name} --json"))["settings"]

@@ -43,10 +43,15 @@ pub const DECODERS: &[Decoder] = &[
             .map(|it| Change::Bind(binding(it)).encode())
             .collect()
     }),
-    decoder("amqp-policy", policy, || {
-        let json = r#"{"pattern":"^(?!amq\.).*","definition":{"max-length":5,"max-age":"1D"}}"#;
-        vec![json.into()]
-    }),
+    Decoder {
+        // A short pattern can compile to several automata of their largest size.
+        memory: MemoryLimit { base: 16 << 20, per_byte: 512 },
+        ..decoder("amqp-policy", policy, || {
+            let json =
+                r#"{"pattern":"^(?!amq[.]).*","definition":{"max-length":5,"max-age":"1D"}}"#;
+            vec![json.into()]
+        })
+    },
 ];
 
 const fn decoder(

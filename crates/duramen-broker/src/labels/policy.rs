@@ -312,7 +312,10 @@ mod tests {
         let mut settings = original.clone();
         for (definition, ttl) in [
             (json!({"message-ttl": 90, "max-length": 10, "dead-letter-exchange": "x"}), "90"),
-            (json!({"message-ttl": 1_000, "expires": 5, "dead-letter-routing-key": "k"}), "500"),
+            (
+                json!({"message-ttl": 1_000, "overflow": "drop-head", "dead-letter-routing-key": "k"}),
+                "500",
+            ),
         ] {
             apply(&mut settings, &definition);
             assert_eq!(settings[MESSAGE_TTL], ttl);

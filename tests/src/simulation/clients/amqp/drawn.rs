@@ -54,7 +54,7 @@ impl Drawn {
             expires_ms: rng.pick(&[3_000, 8_000]),
             idle_sends: rng.pick(&["count", "ignore"]),
             use_at_percent: rng.pick(&[0, 20, 40, 60, 80]),
-            has_stream: rng.percent(50),
+            has_stream: seed.is_multiple_of(2),
         }
     }
 }
