@@ -213,9 +213,9 @@ def test_fifo_queue_orders_groups_and_skips_duplicates(sqs):
     assert queue.counts() == [4, 0, 0]
     held = queue.poll(MaxNumberOfMessages=2) + queue.poll()
     assert (bodies(held), queue.poll()) == (["a1", "a2", "b1"], [])
-    queue.hide(held[0], 0)
-    assert queue.poll() == []
     queue.hide(held[1], 0)
+    assert queue.poll() == []
+    queue.hide(held[0], 0)
     messages = queue.poll()
     assert bodies(messages) == ["a1", "a2", "a1"]
     for message in [*messages, held[2]]:
@@ -223,6 +223,20 @@ def test_fifo_queue_orders_groups_and_skips_duplicates(sqs):
     assert (messages[2]["Attributes"]["MessageDeduplicationId"], queue.counts()) == ("again", [0, 0, 0])
     with fails("MissingParameter"):
         queue.send("no group")
+
+
+@pytest.mark.parametrize("seconds", [0, 1])
+def test_first_message_of_a_group_returns_while_the_second_is_in_flight(sqs, seconds):
+    queue = Queue(sqs, ".fifo", **FIFO, ContentBasedDeduplication="true", VisibilityTimeout="600")
+    for body in ["a1", "a2", "a3"]:
+        queue.send(body, MessageGroupId="a")
+    first, second = queue.poll(MaxNumberOfMessages=2)
+    queue.hide(first, seconds)
+    (again,) = queue.poll(WaitTimeSeconds=10)
+    queue.delete(again)
+    assert (again["Body"], queue.poll()) == ("a1", [])
+    queue.delete(second)
+    assert bodies(queue.poll()) == ["a3"]
 
 
 @pytest.mark.parametrize("suffix", ["", ".fifo"])

@@ -47,8 +47,9 @@ pub enum Outcome<D> {
     /// once; unlike after a retry, the worker can then still finish the message.
     Extend(Option<Duration>),
     /// Like [`Self::Extend`], but also after the lease has expired, unless another worker has the
-    /// message or its key, or the queue has a `worker.timeout`. This and all later outcomes need
-    /// feature level 10.
+    /// message or its key, or the queue has a `worker.timeout`. If it shortens the first lease of
+    /// a series, that message returns without waiting for the others. This and all later outcomes
+    /// need feature level 10.
     Resume(Duration),
     /// Like [`Self::DONE`], but counts only after the earlier messages of its series have ended.
     DoneInTurn,

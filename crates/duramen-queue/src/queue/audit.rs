@@ -15,6 +15,9 @@ impl Queue {
         let kept = &self.messages.index;
         let mut rebuilt = Index::of(&self.messages.ledger, &self.messages.policy, Duration::ZERO);
         rebuilt.forward(&self.messages.ledger, &self.messages.policy, kept.forward_from);
+        for (key, offset) in kept.keys.passing() {
+            rebuilt.let_pass(key, offset);
+        }
         let Index {
             outgoing,
             ready,

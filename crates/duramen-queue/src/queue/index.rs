@@ -2,6 +2,7 @@
 //! does a queue after a new policy or a reset.
 
 use std::collections::BTreeSet;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -66,6 +67,8 @@ pub(super) struct Lease {
     pub(super) worker: Option<Arc<str>>,
     /// Whether the worker has finished the message before an earlier one of its series.
     pub(super) is_done: bool,
+    /// Whether the worker has shortened it, to have the message delivered again sooner.
+    pub(super) is_shortened: bool,
 }
 
 impl Index {
@@ -134,7 +137,9 @@ impl Index {
             State::Ready => Role::Ready,
             State::Leased { lease_ms } => {
                 let end = now + Duration::from_millis(lease_ms.into());
-                self.leases.insert(offset, Lease { since: now, end, worker: None, is_done: false });
+                let lease =
+                    Lease { since: now, end, worker: None, is_done: false, is_shortened: false };
+                self.leases.insert(offset, lease);
                 self.lease_check = Some(self.lease_check.map_or(end, |check| check.min(end)));
                 Role::Busy
             }
@@ -215,6 +220,12 @@ impl Index {
             return None;
         }
         self.keys.head(message.key?).filter(|head| head.offset != offset)
+    }
+
+    /// Makes a ready message deliverable although later ones of its key are leased.
+    pub(super) fn let_pass(&mut self, key: NonZeroU64, offset: Offset) {
+        let heads = self.keys.let_pass(key, offset);
+        self.replace_head(heads);
     }
 
     fn replace_head(&mut self, [old, new]: [Option<Head>; 2]) {

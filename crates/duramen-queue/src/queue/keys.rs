@@ -38,6 +38,8 @@ struct Line {
     messages: BTreeMap<(Rank, Offset), Role>,
     /// Number of messages that are ready or suspects.
     ready: usize,
+    /// A started message that does not wait for the leased ones, until its state changes.
+    passing: Option<Offset>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -84,13 +86,31 @@ impl Keys {
         place: (Rank, Offset),
         role: Option<Role>,
     ) -> [Option<Head>; 2] {
+        self.change(key, |line| {
+            let old_role = match role {
+                Some(role) => line.messages.insert(place, role),
+                None => line.messages.remove(&place),
+            };
+            line.ready = line.ready + ready_count(role) - ready_count(old_role);
+            line.passing.take_if(|offset| *offset == place.1);
+        })
+    }
+
+    /// Makes a started message the head of its key. Returns the old and the new head.
+    pub(super) fn let_pass(&mut self, key: NonZeroU64, offset: Offset) -> [Option<Head>; 2] {
+        self.change(key, |line| line.passing = Some(offset))
+    }
+
+    /// Returns the messages that [`Self::let_pass`] has made heads.
+    #[cfg(test)]
+    pub(super) fn passing(&self) -> impl Iterator<Item = (NonZeroU64, Offset)> {
+        self.lines.iter().filter_map(|(key, line)| Some((*key, line.passing?)))
+    }
+
+    fn change(&mut self, key: NonZeroU64, edit: impl FnOnce(&mut Line)) -> [Option<Head>; 2] {
         let line = self.lines.entry(key).or_default();
         let (old_head, (old_parked, old_blocked)) = (line.head(), line.behind());
-        let old_role = match role {
-            Some(role) => line.messages.insert(place, role),
-            None => line.messages.remove(&place),
-        };
-        line.ready = line.ready + ready_count(role) - ready_count(old_role);
+        edit(line);
         let (head, (parked, blocked)) = (line.head(), line.behind());
         self.parked = self.parked + parked - old_parked;
         self.blocked = self.blocked + blocked - old_blocked;
@@ -103,6 +123,11 @@ impl Keys {
 
 impl Line {
     fn head(&self) -> Option<Head> {
+        if let Some(offset) = self.passing
+            && let Some(&role) = self.messages.get(&(Rank::Started, offset))
+        {
+            return Some(Head { offset, role });
+        }
         self.messages.first_key_value().map(|(&(_, offset), &role)| Head { offset, role })
     }
 

@@ -1,5 +1,5 @@
 //! A series is several messages of one key that a worker has leased together. The key stays busy until
-//! all these leases have ended, so the leased messages of a key always belong to one series.
+//! all these leases have ended. Only a first message whose lease was shortened returns before that.
 
 use duramen_types::Offset;
 
@@ -12,6 +12,9 @@ impl Messages {
     /// Returns the next message of a series. It must follow `last` by offset and by priority, so that a
     /// redelivery keeps the order.
     pub(super) fn next_in_series(&self, last: Offset, message: &Message) -> Option<Offset> {
+        if self.index.keys.first_of(message.key?, Rank::Leased, last.next()).is_some() {
+            return None;
+        }
         let next = self
             .index
             .keys
@@ -65,6 +68,20 @@ impl Messages {
             && let Some(message) = self.message(offset)
         {
             self.revoke(round, offset, message);
+        }
+    }
+
+    /// Lets the first message of a series return while its worker still has later ones, as in SQS.
+    pub(super) fn return_ahead(&mut self, offset: Offset) {
+        let Some(message) = self.message(offset) else { return };
+        let is_first = self.first_of_key(&message, Rank::Started) == Some(offset);
+        let has_later = self.first_of_key(&message, Rank::Leased).is_some();
+        if let Some(key) = message.key
+            && message.state == State::Ready
+            && is_first
+            && has_later
+        {
+            self.index.let_pass(key, offset);
         }
     }
 

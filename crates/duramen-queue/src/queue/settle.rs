@@ -74,7 +74,13 @@ impl Messages {
             }
             Outcome::DoneInTurn => self.apply(round, ticket, id, message, Outcome::DONE)?,
             Outcome::Resume(length) if is_leased => {
-                self.apply(round, ticket, id, message, Outcome::Extend(Some(length)))?
+                let old = self.index.leases.get(offset).cloned();
+                let settled =
+                    self.apply(round, ticket, id, message, Outcome::Extend(Some(length)))?;
+                if let Some((old, new)) = old.zip(self.index.leases.get_mut(offset)) {
+                    new.is_shortened = old.is_shortened || new.end < old.end;
+                }
+                settled
             }
             outcome => self.apply(round, ticket, id, message, outcome)?,
         };
@@ -214,8 +220,12 @@ impl Messages {
             }
             let message = Message { is_unanswered: true, ..message };
             if is_first {
+                let is_shortened = self.index.leases.get(offset).is_some_and(|it| it.is_shortened);
                 self.fail(round, offset, message, None);
                 self.continue_series(round, &message);
+                if is_shortened {
+                    self.return_ahead(offset);
+                }
             } else {
                 self.set(round, offset, Message { state: State::Ready, ..message });
             }

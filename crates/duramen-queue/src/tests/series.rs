@@ -209,3 +209,36 @@ fn early_acknowledgement_counts_when_a_user_removes_the_earlier_message() {
         assert_eq!((queue.ended(End::Done), queue.series(9)), (2, vec![3]));
     }
 }
+
+#[test]
+fn first_message_with_a_shortened_lease_returns_alone() {
+    for length in [0, 2_000] {
+        let mut queue = three_leased("");
+        queue.settle(&[0], Outcome::Resume(ms(length)));
+        queue.advance(length + 500);
+        assert_eq!(queue.series(9), [0]);
+        queue.settle(&[0, 1], Outcome::DONE);
+        assert_eq!(queue.series(9), NONE);
+        queue.settle(&[2], Outcome::DONE);
+        assert_eq!(queue.series(9), [3]);
+    }
+}
+
+#[test]
+fn shortened_lease_passes_no_earlier_message() {
+    for first in [Outcome::Extend(None), Outcome::Extend(Some(ms(0)))] {
+        let mut queue = three_leased("");
+        queue.settle(&[0], first);
+        queue.settle(&[1], Outcome::Resume(ms(0)));
+        assert_eq!(queue.series(9), NONE);
+    }
+}
+
+#[test]
+fn missed_heartbeat_does_not_give_a_key_a_second_worker() {
+    let mut queue = three_leased("");
+    queue.settle(&[0], Outcome::Resume(ms(40_000)));
+    queue.settle(&[1], Outcome::Resume(ms(90_000)));
+    queue.advance(41_000);
+    assert_eq!(queue.series(9), NONE);
+}

@@ -183,6 +183,7 @@ impl Model {
 
     pub(super) fn restart_leases(&mut self) {
         for message in self.open.values_mut() {
+            message.passes = false;
             if let State::Leased(Lease { length, .. }) = message.state {
                 let lease =
                     Lease { since: self.now, length, end: self.now + length, ..Lease::default() };

@@ -46,7 +46,13 @@ impl Model {
             }
             Outcome::Extend(length) => self.extend(offset, *length),
             Outcome::Step(step) => return self.step(offset, step),
-            Outcome::Resume(length) => self.extend(offset, Some(*length)),
+            Outcome::Resume(length) => {
+                let old = self.open[&offset].lease().unwrap().clone();
+                self.extend(offset, Some(*length));
+                if let State::Leased(new) = &mut self.message(offset).state {
+                    new.is_shortened = old.is_shortened || new.end < old.end;
+                }
+            }
             Outcome::Return(changes, fate) => {
                 let headers = &mut self.message(offset).stored.record.headers;
                 for change in changes {
@@ -108,12 +114,13 @@ impl Model {
     }
 
     fn can_resume(&self, message: &Message) -> bool {
-        let first = self.line(message.key).first().map(|it| &self.open[it]);
+        let first =
+            self.line(message.key).iter().map(|it| &self.open[it]).find(|it| it.is_leased());
         let is_own = |it: &Message| it.series.is_some() && it.series == message.series;
         matches!(message.state, State::Ready | State::Waiting(_))
             && self.rules.is("worker.timeout", "none")
             && self.lease_room() > 0
-            && first.is_none_or(|it| !it.is_leased() || is_own(it))
+            && first.is_none_or(is_own)
     }
 
     pub(super) fn finish(
@@ -203,17 +210,20 @@ impl Model {
 
     fn put_back(&mut self, offset: u64, state: State) {
         let message = self.message(offset);
+        message.passes = false;
         message.state = if message.is_deferred { State::Deferred } else { state };
     }
 
     pub(super) fn start_lease(&mut self, offset: u64, length: u64, worker: &str) {
         let lease = Lease { since: self.now, worker: worker.to_owned(), ..Lease::default() };
         self.message(offset).state = State::Leased(lease);
+        self.message(offset).passes = false;
         self.extend(offset, Some(ms(length)));
     }
 
     fn extend(&mut self, offset: u64, length: Option<Duration>) {
         let mut lease = self.open[&offset].lease().unwrap().clone();
+        lease.is_shortened = false;
         lease.length = length.map_or(lease.length, whole_millis);
         if self.rules.has_sessions() {
             // It ends with the lock.
@@ -241,8 +251,17 @@ impl Model {
             if self.open[&offset].lease().unwrap().length == self.rules.lease(None) {
                 self.effect("lease");
             }
+            let is_shortened = self.open[&offset].lease().unwrap().is_shortened;
             self.abandon(offset, true);
             self.finish_in_turn();
+            let series =
+                if self.open.contains_key(&offset) { self.series_of(offset) } else { Vec::new() };
+            let (leased, returned): (Vec<_>, Vec<_>) =
+                series.into_iter().partition(|it| self.open[it].is_leased());
+            if is_shortened && !leased.is_empty() && returned.first() == Some(&offset) {
+                self.message(offset).passes = self.open[&offset].state == State::Ready;
+                self.reach("returned ahead");
+            }
         }
     }
 

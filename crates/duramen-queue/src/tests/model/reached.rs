@@ -10,12 +10,13 @@ use super::*;
 pub(super) type Case = (&'static str, String);
 
 /// The rules that no single setting or outcome stands for.
-const RULES: [&str; 14] = [
+const RULES: [&str; 15] = [
     "late done",
     "resumed",
     "suspect",
     "series taken back",
     "expired behind another",
+    "returned ahead",
     "finished in turn",
     "recalled",
     "redriven",

@@ -53,6 +53,7 @@ pub(super) struct Lease {
     pub(super) worker: String,
     /// Whether the worker has finished it before an earlier message of its series.
     pub(super) is_done: bool,
+    pub(super) is_shortened: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -66,6 +67,8 @@ pub(super) struct Message {
     /// Whether a lease has expired since a worker last judged it. A release is no judgment.
     pub(super) is_unanswered: bool,
     pub(super) is_deferred: bool,
+    /// Whether it does not wait for the leased messages of its key while it is ready.
+    pub(super) passes: bool,
     /// The call that last took it as part of a series.
     pub(super) series: Option<Ticket>,
     pub(super) error: String,
@@ -82,6 +85,7 @@ impl Message {
             redrives: 0,
             is_unanswered: false,
             is_deferred: false,
+            passes: false,
             series: None,
             error: String::new(),
         }
@@ -165,6 +169,7 @@ impl Model {
         }
         self.reach_variant("cause", &cause);
         let needs_copy = !self.rules.is("dead.letters", "keep");
+        self.message(offset).passes = false;
         self.message(offset).state = State::Dead { cause, at: self.now, needs_copy };
         self.message(offset).is_deferred = false;
     }
@@ -193,6 +198,7 @@ impl Model {
         let mut line = self.find(|it| key.is_some() && it.key == key && self.is_in_line(it));
         line.retain(|it| !self.is_outgoing(*it));
         line.sort_by_cached_key(|it| (!self.open[it].is_leased(), self.open[it].deliveries == 0));
+        line.sort_by_key(|it| !(self.open[it].passes && self.open[it].state == State::Ready));
         line
     }
 

@@ -104,7 +104,8 @@ impl Model {
     fn followers(&self, waiter: &Waiter) -> Vec<u64> {
         let follower = |last: &u64| {
             let key = self.open[last].key;
-            let next = self.next_of(key)?;
+            let is_elsewhere = |it: &u64| self.open[it].is_leased() && !waiter.got.contains(it);
+            let next = self.next_of(key).filter(|_| !self.line(key).iter().any(is_elsewhere))?;
             let mut same = waiter.got.iter().filter(|it| self.open[it].key == key);
             same.all(|it| *it < next && self.place(*it) < self.place(next)).then_some(next)
         };
