@@ -13,6 +13,7 @@ from old_data.tiered_state import TIER
 from protocols.sqs import connect
 from secured import PATIENCE, PROGRAM
 from signing import create_key, kill_leader, run
+from test_existing_topics import metadata_index
 from test_old_data import unpack
 from test_sqs import FIFO, Queue, bodies, fails
 
@@ -347,3 +348,25 @@ def test_body_filter_neither_drops_valid_json_nor_parses_its_strings(sns, sqs):
     for message in "no JSON", json.dumps({"$serde_json::private::RawValue": '{"k": "pay"}'}), '{"k": "pay"}':
         topic.publish(message)
     assert bodies(queue.take()) == ['{"k": "pay"}']
+
+
+@pytest.mark.parametrize("number", [2**53, 2**63])
+def test_filters_tell_large_neighbors_apart(sns, sqs, number):
+    topic, queues = Topic(sns), [Queue(sqs), Queue(sqs)]
+    for queue, test in zip(queues, [{"anything-but": number}, {"numeric": [">", number]}]):
+        topic.subscribe(queue, **RAW, FilterPolicy=json.dumps({"n": [test]}))
+    for it in number, number + 1:
+        topic.publish(str(it), MessageAttributes={"n": {"DataType": "Number", "StringValue": str(it)}})
+    assert [bodies(it.poll()) for it in queues] == [[str(number + 1)]] * 2
+
+
+def test_subscription_of_a_deleted_queue_costs_a_publish_no_change_of_the_metadata(cluster, sns, sqs):
+    topic, deleted, kept = Topic(sns), Queue(sqs), Queue(sqs)
+    for queue in deleted, kept:
+        topic.subscribe(queue)
+    deleted.delete_queue()
+    before = metadata_index(cluster)
+    for _ in range(40):
+        topic.publish("tick")
+    assert metadata_index(cluster) - before < 20
+    assert kept.counts() == [40, 0, 0]

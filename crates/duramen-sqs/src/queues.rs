@@ -52,6 +52,8 @@ impl Call {
                 return Err(Code::QueueNameExists.because("the queue exists with other attributes"));
             }
         }
+        // A publish of SNS skips a subscribed queue that its node does not know.
+        self.broker.metadata().spread().await;
         Ok(json!({ "QueueUrl": format::queue_url(&self.base_url, name) }))
     }
 

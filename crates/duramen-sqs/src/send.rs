@@ -133,12 +133,16 @@ impl Outgoing {
             Some(seconds) if !queue.is_fifo() => seconds,
             _ => queue.number(&DELAY),
         };
-        if seconds > 0 {
-            record.set_header(headers::DELAY, (seconds * 1_000).to_string());
-        }
+        set_delay(&mut record, seconds);
         record.key = entry.message_group_id.map(Into::into);
         record.value = Some(entry.message_body.into());
         Ok(Self { record, bytes, result })
+    }
+}
+
+pub(crate) fn set_delay(record: &mut PlainRecord, seconds: u64) {
+    if seconds > 0 {
+        record.set_header(headers::DELAY, (seconds * 1_000).to_string());
     }
 }
 

@@ -8,6 +8,7 @@ pub(crate) mod message;
 mod policy;
 mod publish;
 pub(crate) mod query;
+mod selection;
 mod subscription;
 mod subscriptions;
 mod topic;

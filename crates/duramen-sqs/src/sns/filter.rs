@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use std::net::IpAddr;
 
 use duramen_types::label;
-use serde_json::{Map, Value};
+use serde_json::{Map, Number, Value};
 
 use crate::limits;
 
@@ -52,7 +52,7 @@ enum Test {
     Exists(bool),
     Network(IpAddr, u32),
     /// Each bound has the accepted results of a comparison with it.
-    Numeric(Vec<(f64, &'static [Ordering])>),
+    Numeric(Vec<(Number, &'static [Ordering])>),
     /// Has the texts between the stars.
     Wildcard(Vec<String>),
 }
@@ -137,7 +137,8 @@ impl Condition {
 
 /// Returns a value, or the values in an array and its inner arrays.
 fn flatten<'a>(field: Option<&'a Value>, work: &Work) -> Vec<&'a Value> {
-    let (mut values, mut pending) = (Vec::new(), Vec::from_iter(field));
+    let mut values = Vec::new();
+    let mut pending = Vec::from_iter(field);
     while let Some(value) = pending.pop() {
         match value {
             Value::Array(items) if work.spend(items.len()) => pending.extend(items),
@@ -200,10 +201,8 @@ impl Test {
         }
         match self {
             Self::AnythingBut(tests) => !tests.iter().any(|it| it.passes(value, work)),
-            // Beyond 53 bits, neighboring whole numbers have the same float.
-            Self::Equals(wanted) if !value.is_f64() && !wanted.is_f64() => value == wanted,
-            Self::Equals(wanted) => match (value.as_f64(), wanted.as_f64()) {
-                (Some(number), Some(wanted)) => compare(number, wanted).is_eq(),
+            Self::Equals(wanted) => match (value, wanted) {
+                (Value::Number(number), Value::Number(wanted)) => compare(number, wanted).is_eq(),
                 _ => value == wanted,
             },
             Self::EqualsIgnoringCase(wanted) => text.is_some_and(|it| it.to_lowercase() == *wanted),
@@ -211,8 +210,8 @@ impl Test {
             Self::Network(start, bits) => {
                 text.and_then(|it| it.parse().ok()).is_some_and(|it| is_within(it, *start, *bits))
             }
-            Self::Numeric(bounds) => value.as_f64().is_some_and(|number| {
-                bounds.iter().all(|(bound, accepted)| accepted.contains(&compare(number, *bound)))
+            Self::Numeric(bounds) => value.as_number().is_some_and(|number| {
+                bounds.iter().all(|(bound, accepted)| accepted.contains(&compare(number, bound)))
             }),
             Self::Wildcard(parts) => text.is_some_and(|it| has_parts(it, parts)),
         }
@@ -229,12 +228,18 @@ fn one_or_more(value: &Value) -> Option<&[Value]> {
         .filter(|it| !it.is_empty())
 }
 
-fn compare(number: f64, other: f64) -> Ordering {
+fn compare(number: &Number, other: &Number) -> Ordering {
+    // Beyond 53 bits, neighboring whole numbers have the same float.
+    if let (Some(number), Some(other)) = (number.as_i128(), other.as_i128()) {
+        return number.cmp(&other);
+    }
+    let number = number.as_f64().unwrap_or_default();
+    let other = other.as_f64().unwrap_or_default();
     if (number - other).abs() < PRECISION { Ordering::Equal } else { number.total_cmp(&other) }
 }
 
 /// Reads one comparison, or a lower and then an upper bound.
-fn bounds(items: &[Value]) -> Option<Vec<(f64, &'static [Ordering])>> {
+fn bounds(items: &[Value]) -> Option<Vec<(Number, &'static [Ordering])>> {
     let bound = |operator: &Value, number: &Value| {
         let accepted: &[Ordering] = match operator.as_str()? {
             "<" => &[Ordering::Less],
@@ -244,14 +249,15 @@ fn bounds(items: &[Value]) -> Option<Vec<(f64, &'static [Ordering])>> {
             ">" => &[Ordering::Greater],
             _ => return None,
         };
-        Some((number.as_f64()?, accepted))
+        Some((number.as_number()?.clone(), accepted))
     };
     match items {
         [operator, number] => Some(vec![bound(operator, number)?]),
         [above, low, below, high] => {
-            let (low, high) = (bound(above, low)?, bound(below, high)?);
+            let low = bound(above, low)?;
+            let high = bound(below, high)?;
             let is_range = low.1.contains(&Ordering::Greater) && high.1.contains(&Ordering::Less);
-            (is_range && low.0 < high.0).then(|| vec![low, high])
+            (is_range && compare(&low.0, &high.0).is_lt()).then(|| vec![low, high])
         }
         _ => None,
     }
@@ -259,7 +265,8 @@ fn bounds(items: &[Value]) -> Option<Vec<(f64, &'static [Ordering])>> {
 
 fn network(text: &str) -> Option<Test> {
     let (start, bits) = text.split_once('/')?;
-    let (start, bits): (IpAddr, u32) = (start.parse().ok()?, bits.parse().ok()?);
+    let start: IpAddr = start.parse().ok()?;
+    let bits: u32 = bits.parse().ok()?;
     (bits <= if start.is_ipv4() { 32 } else { 128 }).then_some(Test::Network(start, bits))
 }
 
@@ -273,7 +280,9 @@ fn is_within(address: IpAddr, start: IpAddr, bits: u32) -> bool {
 
 /// A backslash escapes a star or a backslash. Two stars in a row are invalid.
 fn split_at_stars(pattern: &str) -> Option<Vec<String>> {
-    let (mut parts, mut part, mut characters) = (Vec::new(), String::new(), pattern.chars());
+    let mut parts = Vec::new();
+    let mut part = String::new();
+    let mut characters = pattern.chars();
     while let Some(character) = characters.next() {
         match character {
             '*' if part.is_empty() && !parts.is_empty() => return None,

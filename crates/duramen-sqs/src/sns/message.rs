@@ -111,8 +111,8 @@ impl Message {
         let value = |it: &Attribute| {
             let text = it.to_text();
             if it.kind().starts_with("Number") {
-                let whole = text.parse::<i64>().map(Value::from);
-                return whole.or_else(|_| text.parse::<f64>().map(Value::from)).unwrap_or_default();
+                let whole = text.parse().ok().and_then(serde_json::Number::from_i128);
+                return whole.map_or_else(|| text.parse::<f64>().ok().into(), Value::from);
             }
             if it.kind() == "String.Array" {
                 return serde_json::from_str(&text).unwrap_or_else(|_| text.as_str().into());

@@ -1,29 +1,23 @@
 //! The actions that publish messages. They store a copy in the topic of each matching queue.
 
-use std::cell::LazyCell;
-
 use duramen_broker::labels::sns::SUBSCRIPTION;
 use duramen_broker::{BrokerError, Operation, PlainRecord, Resource, Session, hashed_id};
 use duramen_queue::headers;
 use futures::StreamExt as _;
-use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
-use super::filter::Work;
 use super::message::Message;
 use super::query::{Request, SentMessage};
-use super::subscription::Subscription;
+use super::selection::{Selection, select};
+use super::subscription::{Subscription, find_queue};
 use super::topic::SnsTopic;
 use super::xml;
 use crate::attributes::{DELAY, Queue};
 use crate::call::Call;
-use crate::error::{Code, Failure, invalid};
+use crate::error::{Code, Failure};
 use crate::message::DEDUPLICATION_ID;
-use crate::send::sequence_number;
+use crate::send::{sequence_number, set_delay};
 use crate::{format, limits};
-
-/// A subscription, and the indexes of the messages that its filter accepts.
-type Selection = (Subscription, Vec<usize>);
 
 /// The copies for one queue.
 struct Delivery {
@@ -42,7 +36,9 @@ pub(super) async fn one(call: &Call, request: Request) -> Result<Value, Failure>
 pub(super) async fn batch(call: &Call, request: Request) -> Result<Value, Failure> {
     format::check_entry_ids(&Vec::from_iter(request.entries.iter().map(|it| it.0.clone())))?;
     let topic = SnsTopic::open(call, &request.topic_arn, Operation::Write).await?;
-    let (mut ids, mut messages, mut failed) = (Vec::new(), Vec::new(), Vec::new());
+    let mut ids = Vec::new();
+    let mut messages = Vec::new();
+    let mut failed = Vec::new();
     for (id, sent) in request.entries {
         match accept(call, &topic, sent) {
             Ok(message) => {
@@ -97,10 +93,6 @@ async fn publish(
     } else {
         selecting()?
     };
-    if lacks_queue(call, &selections)? {
-        // Another node may have created it a moment ago.
-        call.broker.metadata().refresh().await?;
-    }
     let deliveries = address(call, selections)?;
 
     // One check of the quota covers all copies, or a repeated publish could always stop at the same queue.
@@ -118,48 +110,6 @@ async fn publish(
     Ok(messages)
 }
 
-/// Applies the filters. Omits the subscriptions that get no message.
-fn select(
-    subscriptions: Vec<Subscription>,
-    messages: &[Message],
-) -> Result<Vec<Selection>, Failure> {
-    let filters = subscriptions.iter().map(Subscription::filter).collect::<Result<Vec<_>, _>>()?;
-    let reads_bodies = subscriptions.iter().any(|it| it.has_filter() && it.filters_body);
-    let mut selections: Vec<Selection> =
-        subscriptions.into_iter().map(|it| (it, Vec::new())).collect();
-    let work = Work::default();
-    for (at, message) in messages.iter().enumerate() {
-        let body = if reads_bodies { parse_body(&message.text)? } else { Value::Null };
-        let attributes = LazyCell::new(|| message.attribute_values());
-        for ((subscription, indexes), filter) in selections.iter_mut().zip(&filters) {
-            if !subscription.has_filter()
-                || filter
-                    .accepts(if subscription.filters_body { &body } else { &attributes }, &work)
-            {
-                indexes.push(at);
-            }
-        }
-    }
-    if work.is_exceeded() {
-        return Err(invalid(
-            "the topic's filter policies need too many comparisons for these messages",
-        ));
-    }
-    selections.retain(|(_, indexes)| !indexes.is_empty());
-    Ok(selections)
-}
-
-/// No filter matches a text that is not JSON. Valid JSON that cannot be tested must not vanish in that way.
-fn parse_body(text: &[u8]) -> Result<Value, Failure> {
-    match serde_json::from_slice(text) {
-        Ok(body) => Ok(body),
-        Err(error) if serde_json::from_slice::<IgnoredAny>(text).is_ok() => {
-            Err(invalid(format!("a filter policy cannot read the message: {error}")))
-        }
-        Err(_) => Ok(Value::Null),
-    }
-}
-
 /// Finds the queues, and authorizes all copies before the first one is stored.
 fn address(call: &Call, selections: Vec<Selection>) -> Result<Vec<Delivery>, Failure> {
     let mut deliveries = Vec::new();
@@ -174,31 +124,6 @@ fn address(call: &Call, selections: Vec<Selection>) -> Result<Vec<Delivery>, Fai
         }
     }
     Ok(deliveries)
-}
-
-fn lacks_queue(call: &Call, selections: &[Selection]) -> Result<bool, Failure> {
-    for (subscription, _) in selections {
-        if find_queue(call, &subscription.queue)?.is_none() {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
-
-/// Returns a queue that reads the topic with its name, or `None` if the queue is missing.
-pub(super) fn find_queue(call: &Call, name: &str) -> Result<Option<Queue>, Failure> {
-    let (queue, topic) = call
-        .broker
-        .metadata()
-        .read(|state| (state.queues().get(name).cloned(), state.topic(name).map(|it| it.id)))?;
-    // A queue that is being deleted loses its topic first.
-    let Some(queue) = queue.filter(|it| !it.topics.is_empty() || it.holder.is_some()) else {
-        return Ok(None);
-    };
-    if !topic.is_some_and(|id| queue.topics.contains_key(&id)) {
-        return Err(invalid(format!("the queue {name:?} does not read the topic with its name")));
-    }
-    Queue::new(name.to_owned(), queue.settings.clone(), Vec::new()).map(Some)
 }
 
 /// Gives each message the offset of an empty record in the FIFO topic as its sequence number.
@@ -231,8 +156,10 @@ async fn store(
         delivery.indexes.iter().map(|at| copy(call, delivery, &messages[*at], topic_arn)).collect();
     session.writes().count(records.iter().map(PlainRecord::memory_bytes).sum());
     match call.broker.log().publish(session, &delivery.queue.name, records).await {
-        // The queue was deleted during the call.
-        Ok(_) | Err(BrokerError::UnknownTopic { .. }) => Ok(()),
+        Ok(_) => Ok(()),
+        // The next attempt finds the queue's successor, or applies the redrive policy.
+        Err(BrokerError::UnknownTopic { .. }) => Err(Code::ServiceUnavailable
+            .because(format!("the queue {:?} was deleted during the call", delivery.queue.name))),
         Err(error) => {
             let Failure { code, message } = error.into();
             Err(code.because(format!(
@@ -256,10 +183,7 @@ fn copy(
     if let Some(id) = &message.deduplication_id {
         record.set_header(DEDUPLICATION_ID, id.clone());
     }
-    let seconds = queue.number(&DELAY);
-    if seconds > 0 {
-        record.set_header(headers::DELAY, (seconds * 1_000).to_string());
-    }
+    set_delay(&mut record, queue.number(&DELAY));
     if *is_raw {
         message.attributes.clone().add_to(&mut record);
         record.value = Some(message.text.clone());

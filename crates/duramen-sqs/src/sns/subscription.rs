@@ -8,6 +8,8 @@ use serde_json::json;
 
 use super::filter::Filter;
 use super::topic::SnsTopic;
+use crate::attributes::Queue;
+use crate::call::Call;
 use crate::error::{Failure, invalid};
 use crate::format::{self, ACCOUNT, Texts};
 use crate::policies;
@@ -174,6 +176,22 @@ impl Subscription {
         all.extend(own.into_iter().map(|(name, value)| (name.to_owned(), value)));
         all
     }
+}
+
+/// Returns a queue that reads the topic with its name, or `None` if the queue is missing.
+pub(super) fn find_queue(call: &Call, name: &str) -> Result<Option<Queue>, Failure> {
+    let (queue, topic) = call
+        .broker
+        .metadata()
+        .read(|state| (state.queues().get(name).cloned(), state.topic(name).map(|it| it.id)))?;
+    // A queue that is being deleted loses its topic first.
+    let Some(queue) = queue.filter(|it| !it.topics.is_empty() || it.holder.is_some()) else {
+        return Ok(None);
+    };
+    if !topic.is_some_and(|id| queue.topics.contains_key(&id)) {
+        return Err(invalid(format!("the queue {name:?} does not read the topic with its name")));
+    }
+    Queue::new(name.to_owned(), queue.settings.clone(), Vec::new()).map(Some)
 }
 
 fn is_second(name: &str, text: &str, [first, second]: [&str; 2]) -> Result<bool, Failure> {

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::query::Request;
 use super::subscription::{self, Subscription};
 use super::topic::{self, SnsTopic};
-use super::{publish, topics, xml};
+use super::{topics, xml};
 use crate::call::Call;
 use crate::error::{Code, Failure, invalid};
 
@@ -39,7 +39,7 @@ async fn store(call: &Call, topic: &SnsTopic, subscription: &Subscription) -> Re
     for queue in subscription.dead_queue.iter().chain([&subscription.queue]) {
         // The next error tells that the queue exists.
         call.session.authorize(Operation::Write, Resource::Topic(queue))?;
-        publish::find_queue(call, queue)?;
+        subscription::find_queue(call, queue)?;
     }
     let (set, unset) = subscription.to_labels();
     topic.alter(call, set, unset).await
