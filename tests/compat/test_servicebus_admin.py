@@ -12,7 +12,7 @@ from azure.servicebus.management import AuthorizationRule, CorrelationRuleFilter
 from conftest import Cluster
 from secured import wait_for
 from servicebus_helpers import admin_client, peek, receive, send, subscribe, texts
-from signing import run
+from signing import produce, run
 
 
 @pytest.fixture(scope="module")
@@ -241,13 +241,14 @@ def test_dev_does_not_restore_a_deleted_rule(tmp_path):
             started.stop()
 
 
-def test_dead_letters_that_expire_in_subscriptions_stop_circling(cluster, bus, admin, name):
+def test_dead_letters_that_expire_in_subscriptions_stop_multiplying(cluster, bus, admin, name):
     topics = [f"{name}-p", f"{name}-q"]
     for topic in topics:
         admin.create_topic(topic)
     expiring = {"default_message_time_to_live": timedelta(seconds=1), "dead_lettering_on_message_expiration": True}
     for topic, other in topics, topics[::-1]:
-        admin.create_subscription(topic, "s", forward_dead_lettered_messages_to=other, **expiring)
+        for subscription in "s", "t":
+            admin.create_subscription(topic, subscription, forward_dead_lettered_messages_to=other, **expiring)
     with bus.get_topic_sender(topics[0]) as sender:
         sender.send_messages(ServiceBusMessage("again"))
 
@@ -258,4 +259,15 @@ def test_dead_letters_that_expire_in_subscriptions_stop_circling(cluster, bus, a
         records = [first_partition(f"topic describe {it}")["high_watermark"] for it in topics]
         return records, first_partition(f"queue describe {topics[1]}/subscriptions/s")["dead"]
 
-    wait_for(lambda: counts() == ([3, 3], 1))
+    wait_for(lambda: counts() == ([1 + 4 + 16, 2 + 8 + 32], 32))
+
+
+def test_dead_letters_that_expire_in_native_queues_stop_multiplying(cluster, name):
+    for topic in "p", "q":
+        run(cluster, f"topic create {name}-{topic} --partitions 1")
+    for topic, other in "pq", "qp":
+        for queue in "s", "t":
+            settings = f"--set ttl=1s --set expired=bury --set dead.letters={name}-{other}"
+            run(cluster, f"queue create {name}-{topic}{queue} --topic {name}-{topic} {settings}")
+    produce(cluster, f"{name}-p", "again")
+    wait_for(lambda: json.loads(run(cluster, f"queue describe {name}-qs --json"))["partitions"][0]["dead"] == 32)

@@ -87,6 +87,11 @@ pub trait Partition: Routes {
     /// Finds a topic that can receive outputs.
     fn destination(&self, topic: &str) -> Option<Destination>;
 
+    /// The number of queues that read a topic.
+    fn queue_count(&self, _topic: TopicId) -> usize {
+        1
+    }
+
     /// Finds the topic through which a queue gets a message of some size. With `dead_topic`, the queue must
     /// send its dead letters there.
     ///

@@ -17,7 +17,8 @@ use duramen_queue::{
 };
 use duramen_raft::RaftGroup;
 use duramen_types::{
-    ErrorKind, FeatureLevel, LedgerEntry, LedgerId, Offset, PartitionId, Timestamp, TopicPartition,
+    ErrorKind, FeatureLevel, LedgerEntry, LedgerId, Offset, PartitionId, Timestamp, TopicId,
+    TopicPartition,
 };
 use tokio::time::Instant;
 
@@ -232,6 +233,10 @@ impl Partition for View {
     fn destination(&self, topic: &str) -> Option<Destination> {
         let state = self.local.metadata().state();
         state.topic(topic).filter(|topic| !topic.is_reserved()).map(|topic| destination(topic))
+    }
+
+    fn queue_count(&self, topic: TopicId) -> usize {
+        self.local.metadata().state().queues().of_topic(topic).count()
     }
 
     fn queue_destination(

@@ -83,8 +83,12 @@ impl Mover {
             if let Some(name) = topic
                 && let Some(topic) = round.partition.destination(name)
                 && let Found::Record(mut copy) = messages.record(round, offset)?
-                && count_hop(&mut copy.record, cause, &message, &messages.policy.queue)
-                    == Route::Open
+                && count_hop(
+                    &mut copy.record,
+                    cause,
+                    &message,
+                    round.partition.queue_count(topic.topic),
+                ) == Route::Open
             {
                 let (source, partition) = round.partition.name();
                 let source = format!("{} {source}/{partition}/{offset}", messages.policy.queue);
@@ -323,16 +327,16 @@ enum Route {
     Circling,
 }
 
-/// Updates the number of hops in the copy of a dead letter.
-fn count_hop(copy: &mut PlainRecord, cause: DeadCause, message: &Message, queue: &str) -> Route {
+/// Updates the number of hops in the copy of a dead letter, whose topic has this many queues.
+fn count_hop(copy: &mut PlainRecord, cause: DeadCause, message: &Message, queues: usize) -> Route {
     if message.deliveries > 0 {
         copy.headers.retain(|(name, _)| name != headers::HOPS);
         return Route::Open;
     }
     // An expiry takes time, and a cycle of those is a common way to retry. But each
-    // subscription of a topic would add a copy in every round.
+    // further queue of the topic would add a copy in every round.
     let is_instant = matches!(cause, DeadCause::Rejected | DeadCause::Overflow);
-    let is_counted = is_instant || queue.contains("/subscriptions/");
+    let is_counted = is_instant || queues > 1;
     if !is_counted || copy.header(headers::DEAD_SOURCE).is_none() {
         return Route::Open;
     }
