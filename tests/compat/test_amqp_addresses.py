@@ -86,6 +86,17 @@ def test_lost_connection_counts_against_the_delivery_limit(cluster, sender, name
     assert arrived(sender, f"{name}.dead") == ["poison"]
 
 
+def test_lost_connection_counts_against_a_limit_that_is_newer_than_its_link(cluster, sender, name):
+    sender.queue_declare(f"{name}.dead")
+    sender.queue_declare(name, arguments=dead_letters_to(f"{name}.dead"))
+    sender.basic_publish("", name, "poison")
+    with closing(Peer(cluster)) as crashing:
+        crashing.give_credit(crashing.attach(f"/queues/{name}", receives=True), 1)
+        assert b"poison" in crashing.expect(TRANSFER)
+        run(cluster, f"queue alter {name} --set max.deliveries=1")
+    assert arrived(sender, f"{name}.dead") == ["poison"]
+
+
 def test_addresses_need_the_permissions_of_the_older_protocol(request, tmp_path):
     secured = Cluster(1, "--secure")
     request.addfinalizer(secured.stop)

@@ -72,6 +72,19 @@ def test_policy_spares_what_a_user_has_set(cluster, api, sender, name, chosen):
     assert settings() == before
 
 
+@pytest.mark.parametrize("chosen", ["max.length.bytes=1000000", "overflow=reject"])
+def test_length_goes_with_its_policy_although_a_user_has_set_another_limit(cluster, api, sender, name, chosen):
+    sender.queue_declare(name)
+    call(api, "PUT", f"policies/%2F/{name}", policy(name, max_length=5))
+    duramen(cluster, f"queue alter {name} --set {chosen}")
+    key = chosen.partition("=")[0]
+    own = setting(cluster, name, key)
+    call(api, "PUT", f"policies/%2F/{name}", policy(name, max_length=7))
+    assert setting(cluster, name, "max.length") == "7"
+    call(api, "DELETE", f"policies/%2F/{name}")
+    assert [setting(cluster, name, it) for it in ["max.length", key]] == ["unlimited", own]
+
+
 def test_import_sets_all_policies_or_none(api, name):
     policies = [policy(name, max_length=1) | {"name": name, "vhost": host} for host in ["/", "missing"]]
     assert call(api, "POST", "definitions", {"policies": policies}) == 404

@@ -61,10 +61,9 @@ impl Node {
         let mut labels = declared.clone();
         if self.has_level_fourteen() {
             labels.extend(policy::change_for(declared, &Definition::new()).set);
-            labels.extend(labels::flags([(
-                TWO_PRIORITIES,
-                QueueType::of(declared) == QueueType::Quorum,
-            )]));
+            if QueueType::of(declared) == QueueType::Quorum {
+                labels.insert(TWO_PRIORITIES.to_owned(), true.to_string());
+            }
             return labels;
         }
         labels.remove(HAS_DEFAULT_LIMIT);

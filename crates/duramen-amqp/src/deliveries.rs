@@ -131,7 +131,9 @@ impl Unacknowledged {
             (_, false) => tag..=tag,
         };
         let read: Vec<_> = self.read.extract_if(tags.clone(), |_, _| true).collect();
-        read.into_iter().for_each(|(_, consumer)| self.uncount(Some(consumer), 1));
+        for (_, consumer) in read {
+            self.uncount(Some(consumer), 1);
+        }
         let found: Vec<_> =
             self.unanswered.range(tags).map(|(tag, it)| (*tag, it.0.clone())).collect();
         self.answered.extend(found.iter().filter_map(|(tag, _)| self.unanswered.remove_entry(tag)));

@@ -3,16 +3,22 @@
 use amq_protocol::protocol::{AMQPClass, BasicProperties, basic, queue};
 use amq_protocol::types::{AMQPValue, FieldTable};
 use bytes::Bytes;
+use duramen_broker::{Addressed, PlainRecord};
 use duramen_env::fuzz::{Decoder, MemoryLimit, Verdict};
-use duramen_topology::{Binding, Change, Destination, PolicyId, PolicyRole, Topology};
+use duramen_topology::hashing::Hashed;
+use duramen_topology::{
+    ApplyTo, Binding, Change, Destination, Policy, PolicyId, PolicyRole, Topology,
+};
+use serde_json::Value;
 
 use crate::arguments::{self, stream::Reading};
 use crate::format::{
     Head, decode_method, decode_properties, encode_properties, put_method, table, text_value,
 };
-use crate::headers;
 use crate::management::policies::Body as PolicyBody;
 use crate::message::Message;
+use crate::routing::addressed::message_of;
+use crate::{hashing, headers};
 
 /// The decoders.
 pub const DECODERS: &[Decoder] = &[
@@ -25,7 +31,12 @@ pub const DECODERS: &[Decoder] = &[
         let consume = basic::Consume { arguments, ..Default::default() };
         let mut second = Vec::new();
         put_method(&mut second, 1, &AMQPClass::Basic(basic::AMQPMethod::Consume(consume)));
-        vec![frame, second]
+        let arguments =
+            table([("x-queue-type", text_value("stream")), ("x-max-age", text_value("7D"))]);
+        let declare = queue::Declare { arguments, ..Default::default() };
+        let mut stream = Vec::new();
+        put_method(&mut stream, 1, &AMQPClass::Queue(queue::AMQPMethod::Declare(declare)));
+        vec![frame, second, stream]
     }),
     decoder("amqp-properties", properties, || {
         let all = BasicProperties::default().with_headers(sample()).with_message_id("m".into());
@@ -38,11 +49,19 @@ pub const DECODERS: &[Decoder] = &[
             destination: Destination::Queue("jobs".into()),
             arguments,
         };
-        headers::encode_arguments(&sample())
-            .into_iter()
-            .map(|it| Change::Bind(binding(it)).encode())
-            .collect()
+        let bindings = headers::encode_arguments(&sample()).into_iter();
+        let mut seeds: Vec<_> = bindings.map(|it| Change::Bind(binding(it)).encode()).collect();
+        let policy = Policy {
+            id: policy_id(),
+            pattern: "^a".into(),
+            target: ApplyTo::Streams,
+            priority: 1,
+            definition: "{}".into(),
+        };
+        seeds.push(Change::SetPolicies(vec![policy]).encode());
+        seeds
     }),
+    decoder("amqp-addressed", addressed, || vec![br#"x key reply {"a":1,"b":[true]}"#.into()]),
     Decoder {
         // A short pattern can compile to several automata of their largest size.
         memory: MemoryLimit { base: 16 << 20, per_byte: 512 },
@@ -101,8 +120,31 @@ fn properties(bytes: &[u8]) -> Verdict {
 
 fn policy(json: &[u8]) -> Verdict {
     let Ok(body) = serde_json::from_slice::<PolicyBody>(json) else { return Verdict::Refused };
-    let id = PolicyId { host: "/".into(), role: PolicyRole::User, name: "p".into() };
-    body.to_policy(id).map_or(Verdict::Refused, |_| Verdict::Accepted)
+    body.to_policy(policy_id()).map_or(Verdict::Refused, |_| Verdict::Accepted)
+}
+
+fn policy_id() -> PolicyId {
+    PolicyId { host: "/".into(), role: PolicyRole::User, name: "p".into() }
+}
+
+/// Reads an exchange, a key, an address for replies and headers in JSON, with spaces between them.
+fn addressed(bytes: &[u8]) -> Verdict {
+    let text = String::from_utf8_lossy(bytes);
+    let parts: Vec<&str> = text.splitn(4, ' ').collect();
+    let [exchange, key, reply_to, json] = parts[..] else { return Verdict::Refused };
+    let Ok(Value::Object(headers)) = serde_json::from_str(json) else { return Verdict::Refused };
+    let sent = Addressed {
+        exchange: exchange.into(),
+        routing_key: key.into(),
+        record: PlainRecord::default(),
+        headers: headers.into_iter().collect(),
+        priority: None,
+        ttl_ms: None,
+        reply_to: Some(reply_to.into()),
+    };
+    let Ok(message) = message_of(&sent) else { return Verdict::Refused };
+    hashing::value(&Hashed::Header("b".into()), &message);
+    message.to_record().map_or(Verdict::Refused, |_| Verdict::Accepted)
 }
 
 fn binding(bytes: &[u8]) -> Verdict {

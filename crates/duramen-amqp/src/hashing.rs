@@ -16,12 +16,12 @@ pub(crate) fn parse(header: Option<String>, property: Option<String>) -> Result<
     match (header, property) {
         (None, None) => Ok(Hashed::Key),
         (Some(name), None) => Ok(Hashed::Header(name)),
-        (None, Some(name)) if matches!(&*name, "message_id" | "correlation_id" | "timestamp") => {
-            Ok(Hashed::Property(name))
-        }
-        (None, Some(_)) => {
-            refused(format!("{PROPERTY} must be message_id, correlation_id or timestamp"))
-        }
+        (None, Some(name)) => match name.as_str() {
+            "message_id" => Ok(Hashed::MessageId),
+            "correlation_id" => Ok(Hashed::CorrelationId),
+            "timestamp" => Ok(Hashed::Timestamp),
+            _ => refused(format!("{PROPERTY} must be message_id, correlation_id or timestamp")),
+        },
         (Some(_), Some(_)) => refused(format!("{HEADER} and {PROPERTY} exclude each other")),
     }
 }
@@ -31,7 +31,9 @@ pub(crate) fn argument(hashed: &Hashed) -> Option<(&'static str, &str)> {
     match hashed {
         Hashed::Key => None,
         Hashed::Header(name) => Some((HEADER, name)),
-        Hashed::Property(name) => Some((PROPERTY, name)),
+        Hashed::MessageId => Some((PROPERTY, "message_id")),
+        Hashed::CorrelationId => Some((PROPERTY, "correlation_id")),
+        Hashed::Timestamp => Some((PROPERTY, "timestamp")),
     }
 }
 
@@ -45,11 +47,9 @@ pub(crate) fn value(hashed: &Hashed, message: &Message) -> Vec<u8> {
             let plain = plain.or_else(|| as_text(value).map(str::to_owned));
             plain.unwrap_or_else(|| serde_json::to_string(value).unwrap_or_default())
         }),
-        Hashed::Property(name) => match name.as_str() {
-            "message_id" => all.message_id().as_ref().map(ShortString::to_string),
-            "correlation_id" => all.correlation_id().as_ref().map(ShortString::to_string),
-            _ => all.timestamp().map(|seconds| seconds.to_string()),
-        },
+        Hashed::MessageId => all.message_id().as_ref().map(ShortString::to_string),
+        Hashed::CorrelationId => all.correlation_id().as_ref().map(ShortString::to_string),
+        Hashed::Timestamp => all.timestamp().map(|seconds| seconds.to_string()),
     };
     text.unwrap_or_default().into_bytes()
 }

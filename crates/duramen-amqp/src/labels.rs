@@ -9,7 +9,6 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use duramen_broker::labels::{amqp, policy};
-use duramen_metadata::aliases::amqp::USUAL_DELIVERIES;
 use duramen_metadata::{Queue, Settings};
 use duramen_queue::Delivery;
 use duramen_queue::keys::{self, One};
@@ -138,12 +137,6 @@ impl Declared {
     /// Whether an AMQP client has declared the queue.
     pub(crate) fn is_from_amqp(&self) -> bool {
         self.has(ID)
-    }
-
-    /// Whether the declaration or a later change has limited the deliveries of a message.
-    pub(crate) fn limits_deliveries(&self) -> bool {
-        let deliveries = keys::MAX_DELIVERIES.text(&self.0.settings).parse::<u16>();
-        self.has(DELIVERY_LIMIT) || deliveries.is_ok_and(|it| it != USUAL_DELIVERIES)
     }
 
     /// Returns the header `x-delivery-count`: how often a message has come back before this delivery.

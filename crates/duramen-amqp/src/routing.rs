@@ -1,6 +1,6 @@
 //! Passes messages to the exchanges of the broker.
 
-mod addressed;
+pub(crate) mod addressed;
 pub(crate) mod batch;
 pub(crate) mod letters;
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use duramen_broker::labels::amqp::counts_requeues;
 use duramen_broker::{OutputTopic, Session};
 use duramen_queue::Outcome;
 use duramen_queue::limits::CALL_MESSAGES_MAX;
@@ -33,8 +34,7 @@ impl Verdict {
         match self {
             Self::Done => Outcome::DONE,
             Self::Reject => Outcome::Reject { error: String::new() },
-            // As in a classic queue of RabbitMQ, a message can be requeued any number of times.
-            Self::Requeue if queue.is_from_amqp() && !queue.limits_deliveries() => Outcome::Release,
+            Self::Requeue if !counts_requeues(&queue.0.settings) => Outcome::Release,
             Self::Requeue => Outcome::Retry { delay: None, error: String::new() },
         }
     }

@@ -235,7 +235,7 @@ pub const POLICY_TEXT_BYTES: usize = 1 << 10;
 /// Memory of a compiled part of such a pattern.
 pub const POLICY_AUTOMATON_BYTES: usize = 256 << 10;
 
-/// Steps back after which a pattern with a look-around does not match a name.
+/// The backtracking limit of a pattern. Above it, the name does not match.
 pub const POLICY_BACKTRACKS: usize = 100_000;
 
 /// Calls that a partition's dispatcher holds. As many again may wait for their turn.

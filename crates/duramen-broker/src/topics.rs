@@ -157,7 +157,8 @@ impl Topics {
     ) -> Result<(TopicDescription, MetadataIndex), BrokerError> {
         let name = request.name.clone();
         let local = self.gate.admit(session, Operation::Create, Resource::Topic(&name))?;
-        let (before, set) = (&Settings::new(), &request.settings);
+        let before = &Settings::new();
+        let set = &request.settings;
         crate::labels::pubsub::authorize_schema(local, session, before, set)?;
         crate::labels::sns::authorize_subscriptions(local, session, &name, before, set)?;
         self.check_tier(&request.settings)?;

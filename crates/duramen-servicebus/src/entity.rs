@@ -152,11 +152,6 @@ impl Entity {
         &self.queue.name
     }
 
-    /// Whether a client of RabbitMQ has given it a delivery limit.
-    pub(crate) fn has_delivery_limit(&self) -> bool {
-        self.queue.settings.contains_key(duramen_metadata::aliases::amqp::DELIVERY_LIMIT)
-    }
-
     pub(crate) fn is_exclusive(&self) -> bool {
         self.queue.lifetime().holder.is_some()
     }

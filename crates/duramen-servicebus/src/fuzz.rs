@@ -13,6 +13,7 @@ use crate::error::Failure;
 use crate::format::{self, BATCH_FORMAT, Budget, Layer, decode};
 use crate::login::Signature;
 use crate::message::{Body, Message, Payload};
+use crate::rabbit::Address;
 use crate::rules::evaluate::Fixed;
 use crate::rules::{Evaluation, Rules};
 use crate::websocket::{Wish, wish_of};
@@ -40,6 +41,13 @@ pub const DECODERS: &[Decoder] = &[
         name: "servicebus-token",
         run: |bytes| verdict(str::from_utf8(bytes).ok().and_then(Signature::parse).is_some()),
         seeds: || vec![b"sr=sb%3A%2F%2Fh%2Fq&sig=AAAA&se=1&skn=k".to_vec()],
+        seal: None,
+        memory: MemoryLimit::MESSAGES,
+    },
+    Decoder {
+        name: "servicebus-address",
+        run: |bytes| verdict(str::from_utf8(bytes).ok().and_then(Address::parse).is_some()),
+        seeds: || vec![b"/exchanges/x/k%20".to_vec()],
         seal: None,
         memory: MemoryLimit::MESSAGES,
     },

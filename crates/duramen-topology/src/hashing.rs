@@ -17,8 +17,12 @@ pub enum Hashed {
     Key,
     /// The header with this name.
     Header(String),
-    /// The property with this name.
-    Property(String),
+    /// The property `message_id`.
+    MessageId,
+    /// The property `correlation_id`.
+    CorrelationId,
+    /// The property `timestamp`.
+    Timestamp,
 }
 
 /// Returns the weight that the key of a binding stands for.

@@ -18,5 +18,5 @@ mod topology;
 
 pub use change::{Binding, Change, Declaration, Destination, ExchangeType, TopologyError};
 pub use exchange::{Bindings, Exchange};
-pub use policy::{Policies, Policy, PolicyId, PolicyRole};
+pub use policy::{ApplyTo, Policies, Policy, PolicyId, PolicyRole};
 pub use topology::Topology;

@@ -29,6 +29,25 @@ pub enum PolicyRole {
     Operator,
 }
 
+/// The objects of a policy. Their names in JSON are RabbitMQ's.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ApplyTo {
+    /// Exchanges, queues and streams.
+    #[default]
+    All,
+    /// Exchanges.
+    Exchanges,
+    /// Queues of all types, and streams.
+    Queues,
+    /// Classic queues.
+    ClassicQueues,
+    /// Quorum queues.
+    QuorumQueues,
+    /// Streams.
+    Streams,
+}
+
 /// Gives arguments to the queues or exchanges whose names match a pattern.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Policy {
@@ -36,8 +55,8 @@ pub struct Policy {
     pub id: PolicyId,
     /// A regular expression for a part of a local name.
     pub pattern: String,
-    /// The kind of its objects, such as `quorum_queues`.
-    pub target: String,
+    /// The kind of its objects.
+    pub target: ApplyTo,
     /// Of the matching policies, only the one with the highest priority applies.
     pub priority: i64,
     /// A JSON object.
@@ -46,7 +65,7 @@ pub struct Policy {
 
 impl Policy {
     pub(crate) fn bytes(&self) -> usize {
-        let texts = [&self.id.host, &self.id.name, &self.pattern, &self.target, &self.definition];
+        let texts = [&self.id.host, &self.id.name, &self.pattern, &self.definition];
         ITEM_BYTES + texts.into_iter().map(String::len).sum::<usize>()
     }
 }

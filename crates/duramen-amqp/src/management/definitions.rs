@@ -158,7 +158,10 @@ impl Call {
     /// Checks the policies of a file, and returns those to set.
     fn imported_policies(&self, all: Vec<(PolicyId, &Value)>) -> Result<Vec<Policy>, Failure> {
         let mut policies = Vec::new();
-        for (id, json) in all.into_iter().filter(|_| !self.flag("skip_policies")) {
+        if self.flag("skip_policies") {
+            return Ok(policies);
+        }
+        for (id, json) in all {
             let mut keys = json["definition"].as_object().into_iter().flat_map(|it| it.keys());
             let is_hint = !keys.any(|key| has_effect(key));
             // A hint can still keep a policy with a lower priority from its queues.

@@ -3,7 +3,7 @@
 use duramen_broker::labels::amqp::DELIVERY_LIMIT;
 use duramen_broker::labels::policy::{Definition, is_spared};
 use duramen_broker::{Applied, Operation, Resource, check_policy, follows_policies};
-use duramen_topology::{Change, Policy, PolicyId, PolicyRole};
+use duramen_topology::{ApplyTo, Change, Policy, PolicyId, PolicyRole};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -17,7 +17,7 @@ use crate::node::with_retries;
 pub(crate) struct Body {
     pattern: String,
     #[serde(rename = "apply-to")]
-    target: Option<String>,
+    target: Option<ApplyTo>,
     #[serde(default)]
     priority: i64,
     definition: Definition,
@@ -28,7 +28,7 @@ impl Body {
         let policy = Policy {
             id,
             pattern: self.pattern.clone(),
-            target: self.target.clone().unwrap_or_else(|| "all".to_owned()),
+            target: self.target.unwrap_or_default(),
             priority: self.priority,
             definition: Value::from(self.definition.clone()).to_string(),
         };

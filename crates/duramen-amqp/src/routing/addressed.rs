@@ -16,7 +16,7 @@ use crate::message::Message;
 use crate::node::Node;
 use crate::node::client::Client;
 
-fn message_of(it: &Addressed) -> Result<Message, Failure> {
+pub(crate) fn message_of(it: &Addressed) -> Result<Message, Failure> {
     let name = |text: &str| {
         let too_long = || Code::PreconditionFailed.because("a name or key may have 255 bytes");
         exact_short(text).ok_or_else(too_long)

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use duramen_env::panics::lock;
-use duramen_topology::{Declaration, Policies, Policy, PolicyRole, names};
+use duramen_topology::{ApplyTo, Declaration, Policies, Policy, PolicyRole, names};
 use fancy_regex::{Regex, RegexBuilder};
 
 use super::Exchanges;
@@ -13,8 +13,12 @@ use crate::labels::amqp::QueueType;
 use crate::labels::policy::{self, ALTERNATE, Definition};
 use crate::limits;
 
-const TARGETS: [&str; 6] =
-    ["all", "exchanges", "queues", "classic_queues", "quorum_queues", "streams"];
+/// What a policy can match.
+#[derive(Clone, Copy)]
+enum Object {
+    Exchange,
+    Queue(QueueType),
+}
 
 /// The policies of one moment, ready for matching.
 #[derive(Debug, Default)]
@@ -54,9 +58,6 @@ impl Compiled {
                 limits::POLICY_TEXT_BYTES
             ));
         }
-        if !TARGETS.contains(&policy.target.as_str()) {
-            return Err(format!("apply-to must be one of {}", TARGETS.join(", ")));
-        }
         let definition: Definition =
             serde_json::from_str(&policy.definition).map_err(|error| error.to_string())?;
         if definition.is_empty() {
@@ -68,17 +69,19 @@ impl Compiled {
         Ok(Self { policy: policy.clone(), pattern: compile(&policy.pattern)?, definition })
     }
 
-    /// `kind` is `None` for an exchange.
-    fn is_for(&self, kind: Option<QueueType>) -> bool {
-        let target = self.policy.target.as_str();
-        let Some(kind) = kind else { return matches!(target, "all" | "exchanges") };
+    fn is_for(&self, object: Object) -> bool {
+        let target = self.policy.target;
+        let Object::Queue(kind) = object else {
+            return matches!(target, ApplyTo::All | ApplyTo::Exchanges);
+        };
         let own_target = match kind {
-            QueueType::Classic => "classic_queues",
-            QueueType::Quorum => "quorum_queues",
-            QueueType::Stream => "streams",
+            QueueType::Classic => ApplyTo::ClassicQueues,
+            QueueType::Quorum => ApplyTo::QuorumQueues,
+            QueueType::Stream => ApplyTo::Streams,
         };
         let is_known = |key: &String| policy::types_of(key).is_some_and(|it| it.contains(&kind));
-        ["all", "queues", own_target].contains(&target) && self.definition.keys().all(is_known)
+        [ApplyTo::All, ApplyTo::Queues, own_target].contains(&target)
+            && self.definition.keys().all(is_known)
     }
 }
 
@@ -117,13 +120,13 @@ impl Matcher {
     /// Returns the policies of a queue with a full name.
     #[must_use]
     pub fn of_queue(&self, name: &str, kind: QueueType) -> Applied {
-        self.applied(name, Some(kind))
+        self.applied(name, Object::Queue(kind))
     }
 
     /// Returns the policies of an exchange with a full name.
     #[must_use]
     pub fn of_exchange(&self, name: &str) -> Applied {
-        self.applied(name, None)
+        self.applied(name, Object::Exchange)
     }
 
     /// Returns the full name of the alternate of an exchange. The declared one comes first.
@@ -131,7 +134,7 @@ impl Matcher {
         if exchange.alternate.is_some() {
             return exchange.alternate.clone();
         }
-        let found = self.find(&exchange.name, PolicyRole::User, None)?;
+        let found = self.find(&exchange.name, PolicyRole::User, Object::Exchange)?;
         let name = found.definition.get(ALTERNATE)?.as_str()?;
         Some(names::full(&names::host(&exchange.name), name).into_owned())
     }
@@ -140,25 +143,25 @@ impl Matcher {
         self.compiled.len()
     }
 
-    fn applied(&self, name: &str, kind: Option<QueueType>) -> Applied {
+    fn applied(&self, name: &str, object: Object) -> Applied {
         let mut applied = Applied::default();
-        if let Some(found) = self.find(name, PolicyRole::User, kind) {
+        if let Some(found) = self.find(name, PolicyRole::User, object) {
             applied.policy = Some(found.policy.id.name.clone());
             applied.definition.clone_from(&found.definition);
         }
-        if let Some(found) = self.find(name, PolicyRole::Operator, kind) {
+        if let Some(found) = self.find(name, PolicyRole::Operator, object) {
             applied.operator_policy = Some(found.policy.id.name.clone());
             policy::restrict(&mut applied.definition, &found.definition);
         }
         applied
     }
 
-    fn find(&self, name: &str, role: PolicyRole, kind: Option<QueueType>) -> Option<&Compiled> {
+    fn find(&self, name: &str, role: PolicyRole, object: Object) -> Option<&Compiled> {
         let host = names::host(name);
         self.compiled.iter().map(Arc::as_ref).find(|it| {
             it.policy.id.role == role
                 && it.policy.id.host == host
-                && it.is_for(kind)
+                && it.is_for(object)
                 && it.pattern.is_match(names::local(name)).unwrap_or(false)
         })
     }

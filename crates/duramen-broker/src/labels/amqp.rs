@@ -9,7 +9,7 @@ pub use duramen_metadata::aliases::amqp::*;
 use duramen_metadata::{DeadExchange, QueueChange, Settings};
 use duramen_queue::Setting;
 use duramen_queue::keys::{self, Key, One, Overflow, Span};
-use duramen_topology::labels::{AUTO_DELETE, DURABLE, MAX_PRIORITY};
+use duramen_topology::labels::{AUTO_DELETE, DURABLE, ID, MAX_PRIORITY};
 use duramen_types::FeatureLevel;
 use duramen_types::label::is_set;
 
@@ -77,6 +77,16 @@ impl QueueType {
             _ => Self::Classic,
         }
     }
+}
+
+/// Whether a message that a consumer returns has failed. As in a classic queue of RabbitMQ, it has not if
+/// a client has declared the queue, and nobody has limited its deliveries.
+#[must_use]
+pub fn counts_requeues(settings: &Settings) -> bool {
+    let deliveries = keys::MAX_DELIVERIES.text(settings).parse::<u16>();
+    !settings.contains_key(ID)
+        || settings.contains_key(DELIVERY_LIMIT)
+        || deliveries.is_ok_and(|it| it != USUAL_DELIVERIES)
 }
 
 /// Returns the milliseconds of an [`AGE`].

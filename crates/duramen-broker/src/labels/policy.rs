@@ -12,7 +12,7 @@ use serde_json::{Map, Value};
 use super::amqp::{
     BURIES, CONSUMER_TIMEOUT, DEAD_EXCHANGE, DEAD_ROUTING_KEY, DELIVERY_LIMIT, DELIVERY_LIMIT_END,
     EXPIRES, MAX_AGE, MAX_LENGTH, MAX_LENGTH_BYTES, MESSAGE_TTL, OVERFLOW, QueueType,
-    USUAL_DELIVERIES, check, settings_of_arguments,
+    USUAL_DELIVERIES, age_ms, check, settings_of_arguments,
 };
 use super::is_operator;
 use crate::access::authorize::Caller;
@@ -134,7 +134,10 @@ fn text(label: &str, value: &Value) -> Option<String> {
 /// Adds the definition of an operator policy. Of two numbers, the smaller one applies.
 pub(crate) fn restrict(definition: &mut Definition, operator: &Definition) {
     // -1 stands for no limit.
-    let size = |value: &Value| value.as_u64().unwrap_or(u64::MAX);
+    let size = |value: &Value| match value {
+        Value::String(age) => age_ms(age).unwrap_or(i64::MAX),
+        _ => value.as_i64().filter(|it| *it >= 0).unwrap_or(i64::MAX),
+    };
     for (key, value) in operator {
         if definition.get(key).is_none_or(|own| size(own) >= size(value)) {
             definition.insert(key.clone(), value.clone());
@@ -170,6 +173,11 @@ pub fn is_spared(settings: &Settings, key: &str) -> bool {
     match label_of(key) {
         Some(MESSAGE_TTL) => differs(keys::TTL.name()),
         Some(CONSUMER_TIMEOUT) => differs(keys::WORKER_TIMEOUT.name()),
+        // A limit that a policy has given must also go with it.
+        Some(MAX_LENGTH) if is_given(settings, MAX_LENGTH) => differs(keys::MAX_LENGTH.name()),
+        Some(MAX_LENGTH_BYTES) if is_given(settings, MAX_LENGTH_BYTES) => {
+            differs(keys::MAX_LENGTH_BYTES.name())
+        }
         Some(MAX_LENGTH | MAX_LENGTH_BYTES | OVERFLOW) => {
             let names = [keys::MAX_LENGTH.name(), keys::MAX_LENGTH_BYTES.name()];
             names.into_iter().chain([keys::OVERFLOW.name()]).any(differs)
@@ -303,6 +311,14 @@ mod tests {
         let change = change_for(settings, definition.as_object().unwrap());
         settings.retain(|key, _| !change.unset.contains(key));
         settings.extend(change.set);
+    }
+
+    #[test]
+    fn operator_policy_raises_no_limit() {
+        let parse = |it: Value| it.as_object().unwrap().clone();
+        let mut own = parse(json!({"max-age": "1D", "max-length": 9, "delivery-limit": -1}));
+        restrict(&mut own, &parse(json!({"max-age": "30h", "max-length": 5, "delivery-limit": 3})));
+        assert_eq!(own, parse(json!({"max-age": "1D", "max-length": 5, "delivery-limit": 3})));
     }
 
     #[test]

@@ -119,7 +119,10 @@ impl Queues {
             {
                 to = Start::Offset(offset);
             }
-            let mut first = can_revoke.then_some(Offset::ZERO);
+            if !can_revoke {
+                return Ok(());
+            }
+            let mut first = Some(Offset::ZERO);
             while let Some(offset) = first {
                 match open.call(&source, Call::Revoke(offset)).await? {
                     Reply::Purged { next, .. } => first = next,

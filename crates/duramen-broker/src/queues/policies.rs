@@ -42,7 +42,7 @@ fn followers(state: &State) -> Vec<Arc<Queue>> {
     all.filter(|it| follows_policies(it) && !is_restoring(state, it)).collect()
 }
 
-/// What the earlier sweeps of a node have found in order.
+/// The queues that followed their policies at the last sweep.
 #[derive(Default)]
 struct Swept {
     index: MetadataIndex,
@@ -114,8 +114,10 @@ impl Queues {
         let writes_route = change.writes(DEAD_EXCHANGE) || change.writes(DEAD_ROUTING_KEY);
         if !policy::routes_dead_letters(settings, &applied.definition) {
             // What a client has declared must not get the permissions of a policy.
-            let of_client = owner.clone().filter(|it| !matches!(it.identity.proof, Proof::Node(_)));
-            change.author = of_client.filter(|_| writes_route);
+            if writes_route {
+                change.author =
+                    owner.clone().filter(|it| !matches!(it.identity.proof, Proof::Node(_)));
+            }
         } else if writes_route || owner.is_none() {
             policy::rewrite_dead_exchange(settings, &mut change);
             change.author = self.gate.own_session().as_owner();

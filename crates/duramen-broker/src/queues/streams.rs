@@ -26,7 +26,7 @@ fn retention(label: &str, labels: &Settings) -> String {
 }
 
 impl Queues {
-    /// Returns a stream if this node knows it. A queue with its name comes first. The caller authorizes what it shows.
+    /// Returns a stream if this node knows it. The caller authorizes what it shows.
     ///
     /// # Errors
     /// [`BrokerError`] if the node is not ready.

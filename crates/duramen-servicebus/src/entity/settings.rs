@@ -122,9 +122,12 @@ impl Properties {
 
     /// A topic would otherwise accept a window that none of its subscriptions can have.
     pub(crate) fn check_window(&self, level: FeatureLevel) -> Result<(), Failure> {
-        let is_long =
-            self.kind == Kind::Topic && self.millis(WINDOW).is_some_and(|it| it > HOUR_MS);
-        if is_long && level < FeatureLevel::FOURTEEN {
+        let is_long = self.millis(WINDOW).is_some_and(|it| it > HOUR_MS);
+        if self.kind == Kind::Topic
+            && self.is_on(DETECTS)
+            && is_long
+            && level < FeatureLevel::FOURTEEN
+        {
             let rule = format!("{WINDOW} must be at most PT1H below feature level 14");
             return Err(Condition::OutOfRange.because(rule));
         }

@@ -1,5 +1,6 @@
 //! Opens a queue of RabbitMQ for a receiver, and keeps its messages until the client settles them.
 
+use duramen_broker::labels::amqp::counts_requeues;
 use duramen_broker::{Operation, Receipt, Resource, Session};
 use duramen_env::panics::lock;
 use duramen_queue::Outcome;
@@ -32,6 +33,12 @@ pub(super) async fn open(
         return Err(Condition::NotAllowed.because(rule));
     }
     Ok(entity)
+}
+
+/// Whether a queue counts the messages of a receiver that has left. A policy may be newer than the link.
+pub(super) fn counts_failures(link: &Link, user: &Session, queue: &str) -> bool {
+    let current = link.client().node.broker.queues().known_queue(user, queue);
+    current.ok().flatten().is_some_and(|it| counts_requeues(&it.settings))
 }
 
 /// Returns the messages of a receiver that has left, as failures. One of them may have crashed it.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use duramen_env::Boxed;
 use duramen_env::panics::lock;
 use duramen_net::{Charge, charged};
 use fe2o3_amqp_types::definitions::Role;
@@ -15,6 +16,9 @@ use crate::client::link::Link;
 use crate::error::{Condition, Failure};
 use crate::limits::{self, MESSAGE_BYTES_MAX};
 use crate::message::Payload;
+
+/// The transfers that no step has taken yet.
+pub(super) type Arrived = std::vec::IntoIter<Incoming>;
 
 /// The memory of a transfer besides its payload.
 const OVERHEAD_BYTES: usize = 512;
@@ -144,6 +148,26 @@ impl Assembly {
 }
 
 impl Intake {
+    /// Accepts the link, and runs steps until it ends. A step takes some of the transfers that have arrived.
+    pub(super) async fn run(
+        &mut self,
+        step: for<'a> fn(&'a Self, &'a mut Arrived) -> Boxed<'a, Result<(), Failure>>,
+    ) -> Result<(), Failure> {
+        self.accept();
+        loop {
+            let mut arrived = Vec::new();
+            let count = self.transfers.recv_many(&mut arrived, limits::SEND_CREDIT as usize).await;
+            if count == 0 {
+                return Ok(());
+            }
+            let mut transfers = Vec::from_iter(arrived.into_iter().flatten()).into_iter();
+            while transfers.len() > 0 {
+                step(self, &mut transfers).await?;
+            }
+            self.repay(count);
+        }
+    }
+
     pub(super) fn accept(&self) {
         self.link.accept();
         self.link.grant(|_| self.window);

@@ -7,7 +7,7 @@ use duramen_types::ErrorKind;
 use fe2o3_amqp_types::messaging::{DeliveryState, Released};
 use serde_amqp::Value;
 
-use super::intake::{Incoming, Intake};
+use super::intake::{Arrived, Incoming, Intake};
 use crate::client::link::Link;
 use crate::error::{Condition, Failure};
 use crate::format::{Budget, as_integer, as_text};
@@ -22,25 +22,10 @@ const USUAL_PRIORITY: u8 = 4;
 pub(super) async fn publish(mut intake: Intake) -> Result<(), Failure> {
     let link = Arc::clone(&intake.link);
     link.client().session(&link.path)?;
-    intake.accept();
-    loop {
-        let mut arrived = Vec::new();
-        let count = intake.transfers.recv_many(&mut arrived, limits::SEND_CREDIT as usize).await;
-        if count == 0 {
-            return Ok(());
-        }
-        let mut transfers = arrived.into_iter().flatten().peekable();
-        while transfers.peek().is_some() {
-            Box::pin(step(&intake, &mut transfers)).await?;
-        }
-        intake.repay(count);
-    }
+    intake.run(|intake, transfers| Box::pin(step(intake, transfers))).await
 }
 
-async fn step(
-    intake: &Intake,
-    transfers: &mut impl Iterator<Item = Incoming>,
-) -> Result<(), Failure> {
+async fn step(intake: &Intake, transfers: &mut Arrived) -> Result<(), Failure> {
     let link = &*intake.link;
     let client = link.client();
     let session = client.session(&link.path)?;
@@ -52,8 +37,13 @@ async fn step(
         && work.begin_transfer()
         && let Some(transfer) = transfers.next()
     {
-        let decoded = decode(link, &transfer, &session, &mut work).await;
-        taken.push((decoded.map(|it| messages.push(it)), transfer));
+        match decode(link, &transfer, &session, &mut work).await {
+            Ok(message) => {
+                messages.push(message);
+                taken.push((Ok(()), transfer));
+            }
+            Err(failure) => taken.push((Err(failure), transfer)),
+        }
     }
     let bytes = work.held_bytes;
     let _charge = work.finish(&session, bytes).await?;

@@ -305,7 +305,7 @@ impl Receiver<'_> {
         // A client of Service Bus can still settle by the lock token.
         if !client.has_sent_token.load(Ordering::Relaxed) {
             let abandoned = std::mem::take(&mut *lock(&self.link.abandoned));
-            if self.link.rabbit.is_some() && self.entity.has_delivery_limit() {
+            if self.link.rabbit.is_some() && holding::counts_failures(self.link, user, name) {
                 holding::fail(self.link, user, &self.entity, &abandoned).await;
             } else {
                 self.release(user, &abandoned).await;

@@ -1,6 +1,6 @@
 //! Stores the messages of a client's sender. Those that arrive meanwhile share the next step.
 
-use super::intake::{Incoming, Intake};
+use super::intake::{Arrived, Intake};
 use crate::error::Failure;
 use crate::limits;
 use crate::routing::{Routed, Router, Targets};
@@ -10,25 +10,10 @@ pub(super) async fn store(mut intake: Intake) -> Result<(), Failure> {
     let link = std::sync::Arc::clone(&intake.link);
     let client = link.client();
     Box::pin(Targets::new(&client.node, &client.session(&link.path)?).check(&link.path)).await?;
-    intake.accept();
-    loop {
-        let mut arrived = Vec::new();
-        let count = intake.transfers.recv_many(&mut arrived, limits::SEND_CREDIT as usize).await;
-        if count == 0 {
-            return Ok(());
-        }
-        let mut transfers = arrived.into_iter().flatten().peekable();
-        while transfers.peek().is_some() {
-            Box::pin(step(&intake, &mut transfers)).await?;
-        }
-        intake.repay(count);
-    }
+    intake.run(|intake, transfers| Box::pin(step(intake, transfers))).await
 }
 
-async fn step(
-    intake: &Intake,
-    transfers: &mut impl Iterator<Item = Incoming>,
-) -> Result<(), Failure> {
+async fn step(intake: &Intake, transfers: &mut Arrived) -> Result<(), Failure> {
     let client = intake.link.client();
     // Python's client learns the cause only from a rejection.
     let session = client.session(&intake.link.path).inspect_err(|failure| {

@@ -138,6 +138,7 @@ async fn reset(
     starts: BTreeMap<Place, Offset>,
 ) -> Result<BTreeSet<Place>, BrokerError> {
     let (queues, session) = (context.broker.queues(), context.session());
+    // Without a request id, a reset only returns its plan.
     let planned = queues.reset_queue(&session, name, |it| start(&starts, it), None).await?;
     let mut reachable = BTreeMap::new();
     for (first, _) in planned {
