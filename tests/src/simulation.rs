@@ -20,6 +20,7 @@ mod group_book;
 mod heap;
 mod injector;
 mod load;
+mod management;
 mod mixed;
 mod network;
 mod node;

@@ -3,13 +3,15 @@
 //! - every confirmed message reaches the work queue, and passes the delay queue in its order;
 //! - a binding routes from its confirmation until its removal, or that of its queue;
 //! - an exclusive queue gets no message twice, and does not outlast its connection;
-//! - a stream has every confirmed message;
-//! - the drawn settings for dead letters, delays and the lifetime of a queue hold.
+//! - a stream has every confirmed message, and a consistent hash gives each key one queue;
+//! - the drawn settings for dead letters, delays and the lifetime of a queue hold, also if a policy gives them.
 
 mod channel;
 mod detour;
 mod drawn;
+mod hash;
 mod lifetime;
+mod policy;
 mod stream;
 
 use std::cell::{Cell, RefCell};
@@ -24,7 +26,7 @@ use futures::future::{Either, OptionFuture, select};
 use tokio::time::{sleep, timeout};
 
 use self::channel::{Channel, Ended, Outcome};
-use self::drawn::{Drawn, Lifetime};
+use self::drawn::{Detour, Drawn, Lifetime};
 use super::{RETRY, env};
 use crate::simulation::load::Load;
 use crate::simulation::plan::Plan;
@@ -65,10 +67,21 @@ pub(super) async fn run(world: &World) {
     };
     world.note(format_args!("the AMQP clients have {:?}", it.drawn));
     it.repeat(async |channel| declare_queues(channel).await).await;
+    let is_newest = world.plan.level == FeatureLevel::NEWEST;
+    let mut by_policy = None;
     if let Some(detour) = it.drawn.detour {
-        it.repeat(async |channel| detour::declare(channel, detour).await).await;
+        if is_newest && it.drawn.has_policy && !matches!(detour, Detour::Delayed(_)) {
+            it.set_policy(detour).await;
+            by_policy = Some(detour);
+        }
+        it.repeat(async |channel| detour::declare(channel, detour, by_policy.is_some()).await)
+            .await;
     }
-    let has_stream = it.drawn.has_stream && world.plan.level == FeatureLevel::NEWEST;
+    let has_hash = it.drawn.has_hash && is_newest;
+    if has_hash {
+        it.repeat(async |channel| hash::declare(channel).await).await;
+    }
+    let has_stream = it.drawn.has_stream && is_newest;
     if has_stream {
         it.repeat(async |channel| stream::declare(channel).await).await;
     }
@@ -83,7 +96,9 @@ pub(super) async fn run(world: &World) {
         Box::pin(check_routing(&it)),
         Box::pin(it.check_detour()),
         Box::pin(it.check_lifetime()),
-        OptionFuture::from(has_stream.then(|| Box::pin(it.check_stream())))
+        OptionFuture::from(has_stream.then(|| Box::pin(it.check_stream()))),
+        OptionFuture::from(has_hash.then(|| Box::pin(it.check_hash()))),
+        OptionFuture::from(by_policy.map(|detour| Box::pin(it.change_policies(detour)))),
     );
 }
 

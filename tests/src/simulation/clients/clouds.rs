@@ -6,6 +6,7 @@ mod book;
 mod line;
 mod moves;
 mod pubsub;
+mod pubsub_rest;
 mod sqs;
 
 use std::cell::{Cell, RefCell};
@@ -21,6 +22,7 @@ use self::book::{Book, Promises, group_of, text_of};
 use self::line::Line;
 use self::moves::Moves;
 use self::pubsub::PubSub;
+use self::pubsub_rest::PubSubRest;
 use self::sqs::Sqs;
 use super::drained::drained;
 use super::{RETRY, together};
@@ -105,7 +107,12 @@ pub(super) async fn run(world: &World, client: &Client) {
                 has_topic: world.plan.level >= FeatureLevel::FOURTEEN,
             }),
             Cloud::PubSub => {
-                Box::new(PubSub { is_ordered: rng.percent(50), is_exactly_once: rng.percent(50) })
+                let grpc = PubSub { is_ordered: rng.percent(50), is_exactly_once: rng.percent(50) };
+                if world.plan.seed.is_multiple_of(2) {
+                    Box::new(PubSubRest(grpc))
+                } else {
+                    Box::new(grpc)
+                }
             }
             Cloud::Azure => Box::new(Azure),
         };

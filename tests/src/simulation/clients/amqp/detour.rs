@@ -15,10 +15,10 @@ use super::drawn::Detour;
 use super::{Clients, EXCHANGE, RETRY, bind, declaration, text};
 
 /// The queue or the exchange that gets the messages first.
-const SOURCE: &str = "detour";
-const TARGET: &str = "arrived";
+pub(super) const SOURCE: &str = "detour";
+pub(super) const TARGET: &str = "arrived";
 
-pub(super) async fn declare(channel: &mut Channel, detour: Detour) -> Outcome {
+pub(super) async fn declare(channel: &mut Channel, detour: Detour, has_policy: bool) -> Outcome {
     let durable = |it: Declare| Queue::Declare(Declare { durable: true, ..it });
     channel.queue(durable(declaration(TARGET, &[]))).await?;
     if matches!(detour, Detour::Delayed(_)) {
@@ -38,6 +38,9 @@ pub(super) async fn declare(channel: &mut Channel, detour: Detour) -> Outcome {
     ];
     if let Detour::Requeued(limit) = detour {
         arguments.push(("x-delivery-limit", AMQPValue::LongInt(limit)));
+    }
+    if has_policy {
+        arguments = vec![("x-queue-type", text("quorum"))];
     }
     channel.queue(durable(declaration(SOURCE, &arguments))).await?;
     channel.queue(bind(TARGET, TARGET)).await

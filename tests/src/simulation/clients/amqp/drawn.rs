@@ -31,6 +31,9 @@ pub(super) struct Drawn {
     /// How much of the faults has passed when the temporary queue is used.
     pub(super) use_at_percent: u32,
     pub(super) has_stream: bool,
+    /// Whether a policy gives a queue its detour, and changes all the time.
+    pub(super) has_policy: bool,
+    pub(super) has_hash: bool,
 }
 
 impl Drawn {
@@ -55,6 +58,8 @@ impl Drawn {
             idle_sends: rng.pick(&["count", "ignore"]),
             use_at_percent: rng.pick(&[0, 20, 40, 60, 80]),
             has_stream: seed.is_multiple_of(2),
+            has_policy: seed.is_multiple_of(2),
+            has_hash: seed.is_multiple_of(4),
         }
     }
 }

@@ -9,8 +9,8 @@ use tonic::{Code, Request, Status};
 
 use super::{BATCH, Call, LEASE_SECONDS, Letter, Line, Outcome, Promises, Received, Service};
 
-const TOPIC: &str = "projects/sim/topics/pubsub";
-const SUBSCRIPTION: &str = "projects/sim/subscriptions/pubsub";
+pub(super) const TOPIC: &str = "projects/sim/topics/pubsub";
+pub(super) const SUBSCRIPTION: &str = "projects/sim/subscriptions/pubsub";
 
 /// A pull waits for three quarters of this.
 const PULL_TIMEOUT: Duration = Duration::from_secs(2);
