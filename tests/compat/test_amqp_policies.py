@@ -6,7 +6,7 @@ import pytest
 from http_api import Api
 from pika import BasicProperties
 from secured import HTTP, password_login, wait_for
-from test_amqp import drain, duramen, fresh, refused, sender  # noqa: F401
+from test_amqp import addresses, drain, duramen, fresh, refused, sender  # noqa: F401
 from test_amqp_management import api, call  # noqa: F401
 from test_amqp_management import sender as open_channel
 from test_amqp_sizes import single_node
@@ -85,6 +85,23 @@ def test_length_goes_with_its_policy_although_a_user_has_set_another_limit(clust
     assert [setting(cluster, name, it) for it in ["max.length", key]] == ["unlimited", own]
 
 
+def test_new_queues_have_the_default_type_of_their_host(cluster, api, name):
+    def types():
+        return {it["name"]: it["type"] for it in call(api, "GET", "queues/detailed") if it["vhost"] == name}
+
+    host = {"name": name, "metadata": {"default_queue_type": "quorum"}}
+    call(api, "POST", "definitions", {"vhosts": [host], "queues": [{"name": "old", "vhost": name}]})
+    assert call(api, "GET", f"vhosts/{name}")["default_queue_type"] == "quorum"
+    channel = open_channel(addresses(cluster)[0], name)
+    for queue in "old", "new", "new":
+        channel.queue_declare(queue, durable=True)
+    channel.queue_declare("temporary", durable=True, auto_delete=True)
+    assert "classic or quorum" in call(api, "PUT", f"vhosts/{name}", {"default_queue_type": "stream"})["reason"]
+    assert call(api, "PUT", f"vhosts/{name}", {"default_queue_type": "classic"}) == 204
+    channel.queue_declare("later", durable=True)
+    assert types() == {"old": "classic", "new": "quorum", "temporary": "classic", "later": "classic"}
+
+
 def test_import_sets_all_policies_or_none(api, name):
     policies = [policy(name, max_length=1) | {"name": name, "vhost": host} for host in ["/", "missing"]]
     assert call(api, "POST", "definitions", {"policies": policies}) == 404
@@ -124,7 +141,7 @@ def test_restore_has_policies_streams_and_hashes_but_limits_no_other_queue(tmp_p
         before, after = (Api(it.addresses(HTTP)) for it in (old, new))
         for host in "/", "shop":
             path = host.replace("/", "%2F")
-            call(before, "PUT", f"vhosts/{path}")
+            call(before, "PUT", f"vhosts/{path}", {"default_queue_type": "quorum"})
             call(before, "PUT", f"policies/{path}/short", policy("jobs", max_length=1))
             channel = open_channel(old_address, host)
             channel.queue_declare("jobs", durable=True)
@@ -138,3 +155,4 @@ def test_restore_has_policies_streams_and_hashes_but_limits_no_other_queue(tmp_p
         assert call(after, "GET", "definitions/shop") == call(before, "GET", "definitions/shop")
         assert call(after, "GET", "queues/shop/log")["messages"] == 1
         assert [it["vhost"] for it in call(after, "GET", "policies")] == ["shop"]
+        assert call(after, "GET", "vhosts/shop")["default_queue_type"] == "quorum"

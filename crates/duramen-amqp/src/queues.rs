@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use amq_protocol::protocol::queue::{Declare, DeclareOk, Delete};
+use amq_protocol::types::FieldTable;
 use duramen_broker::{Operation, Session};
 use duramen_metadata::Settings;
 use duramen_queue::{End, Outcome, Start};
@@ -13,7 +14,7 @@ use crate::arguments;
 use crate::creation::authorize_own_topic;
 use crate::deliveries::ready_messages;
 use crate::error::{Code, Failure, ignore_missing};
-use crate::format::short;
+use crate::format::{short, text_value};
 use crate::labels::{
     self, ARGUMENTS, AUTO_DELETE, DELIVERY_LIMIT, DURABLE, Declared, EXCHANGE_PREFIX,
     HAS_DEFAULT_LIMIT, MAX_LENGTH, MAX_LENGTH_BYTES, OVERFLOW, QUEUE_TYPE, QueueType,
@@ -117,7 +118,7 @@ impl Client {
     ) -> Result<(Declared, bool), Failure> {
         let name = &*self.full(name);
         self.authorize(Operation::Describe, name)?;
-        let mut wanted = arguments::of_queue(&declare.arguments)?;
+        let mut wanted = arguments::of_queue(&self.with_default_type(name, declare)?)?;
         // An exclusive queue is never durable.
         let is_durable = declare.durable && !declare.exclusive;
         wanted.extend(labels::flags([(DURABLE, is_durable), (AUTO_DELETE, declare.auto_delete)]));
@@ -148,6 +149,21 @@ impl Client {
             applied => applied?,
         }
         Ok((queue, is_new))
+    }
+
+    /// Returns the arguments of a declaration. A new, lasting queue gets the type of its virtual host.
+    fn with_default_type(&self, name: &str, declare: &Declare) -> Result<FieldTable, Failure> {
+        const TYPE: &str = "x-queue-type";
+        let mut arguments = declare.arguments.clone();
+        let is_lasting = declare.durable && !declare.exclusive && !declare.auto_delete;
+        if is_lasting
+            && !arguments.contains_key(TYPE)
+            && self.node.broker.exchanges().read(|it| it.prefers_quorum(&self.host))?
+            && self.node.known(name)?.is_none()
+        {
+            arguments.insert(TYPE.into(), text_value("quorum"));
+        }
+        Ok(arguments)
     }
 
     async fn find_or_create(

@@ -103,6 +103,7 @@ impl Exchanges {
         match change {
             Change::CreateHost(host) => of_host("create", host).map(drop),
             Change::DeleteHost(host) => of_host("delete", host).map(drop),
+            Change::PreferQuorum { host, .. } => of_host("change", host).map(drop),
             Change::SetPolicies(all) => {
                 self.gate
                     .admit_operator(session, &format!("set {} policies of AMQP", all.len()))?;

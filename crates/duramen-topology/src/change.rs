@@ -37,6 +37,13 @@ pub enum Change {
     SetPolicies(Vec<Policy>),
     /// Deletes a policy.
     DeletePolicy(PolicyId),
+    /// Decides whether a new queue without a type is a quorum queue.
+    PreferQuorum {
+        /// The virtual host.
+        host: String,
+        /// Otherwise, it is a classic one.
+        is_preferred: bool,
+    },
 }
 
 impl Change {
@@ -45,7 +52,11 @@ impl Change {
     pub const fn is_addition(&self) -> bool {
         matches!(
             self,
-            Self::CreateHost(_) | Self::Declare(_) | Self::Bind(_) | Self::SetPolicies(_)
+            Self::CreateHost(_)
+                | Self::Declare(_)
+                | Self::Bind(_)
+                | Self::SetPolicies(_)
+                | Self::PreferQuorum { is_preferred: true, .. }
         )
     }
 
@@ -62,7 +73,7 @@ impl Change {
     /// Whether nodes below feature level 14 cannot decode the change.
     #[must_use]
     pub const fn needs_level_fourteen(&self) -> bool {
-        matches!(self, Self::SetPolicies(_) | Self::DeletePolicy(_))
+        matches!(self, Self::SetPolicies(_) | Self::DeletePolicy(_) | Self::PreferQuorum { .. })
             || matches!(self, Self::Declare(Declaration { kind: ExchangeType::Hash(_), .. }))
     }
 }

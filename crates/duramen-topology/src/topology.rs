@@ -18,6 +18,8 @@ use crate::policy::{Policies, Policy, PolicyId};
 pub struct Topology {
     /// All hosts but the default one.
     hosts: BTreeSet<String>,
+    /// The hosts whose default type of queues is `quorum`.
+    quorum_hosts: BTreeSet<String>,
     /// A predefined exchange is here once it has had a binding.
     exchanges: BTreeMap<String, Arc<Exchange>>,
     by_destination: BTreeMap<Destination, Bindings>,
@@ -35,6 +37,12 @@ impl Topology {
     #[must_use]
     pub fn has_host(&self, host: &str) -> bool {
         host == DEFAULT_HOST || self.hosts.contains(host)
+    }
+
+    /// Whether a new queue without a type is a quorum queue in a virtual host.
+    #[must_use]
+    pub fn prefers_quorum(&self, host: &str) -> bool {
+        self.quorum_hosts.contains(host)
     }
 
     /// Returns a declared or predefined exchange.
@@ -69,7 +77,10 @@ impl Topology {
         let bindings = self.exchanges().flat_map(|it| it.bindings());
         let bindings = bindings.map(|it| Change::Bind(Binding::clone(it)));
         let policies = self.policies.values().map(|it| Change::SetPolicies(vec![it.clone()]));
-        hosts.chain(exchanges).chain(bindings).chain(policies)
+        let prefer =
+            |host: &String| Change::PreferQuorum { host: host.clone(), is_preferred: true };
+        let types = self.quorum_hosts.iter().map(prefer);
+        hosts.chain(exchanges).chain(bindings).chain(policies).chain(types)
     }
 
     /// Checks that a change may be applied.
@@ -107,6 +118,9 @@ impl Topology {
                 (source.with_key(&new.key).is_some_and(|all| all.contains(new)), new.bytes())
             }
             Change::SetPolicies(all) => return self.check_policies(all),
+            Change::PreferQuorum { host, .. } => {
+                return require(self.has_host(host), TopologyError::UnknownHost);
+            }
             Change::Delete { name, id, if_unused: true } => {
                 let is_unused = self.identified(name, *id).is_none_or(|it| it.by_key.is_empty());
                 return require(is_unused, TopologyError::InUse);
@@ -136,6 +150,7 @@ impl Topology {
             }
             Change::DeleteHost(host) if self.hosts.remove(&host) => {
                 self.bytes -= ITEM_BYTES + host.len();
+                self.quorum_hosts.remove(&host);
                 let own = self.exchanges.keys().filter(|name| names::host(name) == host);
                 let own: Vec<_> = own.cloned().collect();
                 let bindings = own.iter().flat_map(|name| self.remove_exchange(name)).collect();
@@ -152,6 +167,13 @@ impl Topology {
                 }
             }
             Change::DeletePolicy(id) => self.delete_policy(&id),
+            Change::PreferQuorum { host, is_preferred } => {
+                if is_preferred {
+                    self.quorum_hosts.insert(host);
+                } else {
+                    self.quorum_hosts.remove(&host);
+                }
+            }
             Change::CreateHost(_) | Change::Delete { .. } | Change::DeleteHost(_) => {}
         }
     }

@@ -7,10 +7,12 @@ use duramen_topology::Change;
 use duramen_topology::names::{self, DEFAULT_HOST};
 use serde_json::{Value, json};
 
+use super::format::Object;
 use super::health::node_name;
 use super::objects::RATES;
 use super::{Answer, Call, Reply};
 use crate::error::{Code, Failure};
+use crate::labels::QueueType;
 use crate::node::client::Client;
 use crate::node::with_retries;
 
@@ -45,8 +47,16 @@ impl Call {
                 Reply::Json(json!({"status": "ok"}))
             }
             ("GET", ["vhosts"]) => self.list(self.hosts()?)?,
-            ("GET", ["vhosts", host]) => Reply::Json(json!({"name": self.scope(&[host]).await?})),
-            ("PUT", ["vhosts", host]) => self.create_host(host).await?,
+            ("GET", ["vhosts", host]) => {
+                self.scope(&[host]).await?;
+                Reply::Json(self.host(host)?)
+            }
+            ("PUT", ["vhosts", host]) => {
+                let kind = self.body::<Object>()?.default_queue_type()?;
+                let reply = self.create_host(host).await?;
+                self.set_default_type(host, kind).await?;
+                reply
+            }
             ("DELETE", ["vhosts", host]) => self.delete_host(host).await?,
             ("GET", ["connections"]) => self.list(
                 self.clients(Operation::Describe)?.iter().map(|it| connection(it)).collect(),
@@ -102,7 +112,28 @@ impl Call {
 
     pub(super) fn hosts(&self) -> Result<Vec<Value>, Failure> {
         let hosts = self.node.broker.exchanges().visible_hosts(&self.request.session)?;
-        Ok(hosts.iter().map(|name| json!({"name": name})).collect())
+        hosts.iter().map(|name| self.host(name)).collect()
+    }
+
+    fn host(&self, name: &str) -> Result<Value, Failure> {
+        if self.node.broker.exchanges().read(|it| it.prefers_quorum(name))? {
+            return Ok(json!({"name": name, "default_queue_type": "quorum"}));
+        }
+        Ok(json!({"name": name}))
+    }
+
+    /// Below feature level 14, both types behave alike.
+    pub(super) async fn set_default_type(
+        &self,
+        host: &str,
+        kind: Option<QueueType>,
+    ) -> Result<(), Failure> {
+        if kind.is_none() || !self.node.has_level_fourteen() {
+            return Ok(());
+        }
+        let is_preferred = kind == Some(QueueType::Quorum);
+        let change = Change::PreferQuorum { host: host.to_owned(), is_preferred };
+        self.client(DEFAULT_HOST).await?.change(change).await
     }
 
     pub(super) async fn create_host(&self, host: &str) -> Answer {

@@ -126,10 +126,14 @@ impl Call {
                 .iter()
                 .try_for_each(|it| kind.check(it).map_err(|failure| kind.name_in(it, &failure)))?;
         }
+        let mut hosts = Vec::new();
         if host.is_none() {
             for it in &all.vhosts {
-                self.create_host(&it.name).await?;
+                hosts.push((&it.name, it.default_queue_type()?));
             }
+        }
+        for (name, _) in &hosts {
+            self.create_host(name).await?;
         }
         if !policies.is_empty() {
             self.change_policies(&Change::SetPolicies(policies.clone())).await?;
@@ -145,6 +149,10 @@ impl Call {
                 .map(Ok)
                 .try_for_each_concurrent(limits::TOPICS_IN_PARALLEL, add)
                 .await?;
+        }
+        // An exported queue without a type is a classic one.
+        for (name, kind) in hosts {
+            self.set_default_type(name, kind).await?;
         }
         let imported = |role| policies.iter().filter(|it| it.id.role == role).count();
         Ok(Reply::Json(json!({"skipped": {

@@ -33,6 +33,8 @@ pub(super) struct Object {
     pub(super) destination_type: String,
     pub(super) routing_key: String,
     arguments: Value,
+    default_queue_type: Option<String>,
+    metadata: Value,
 }
 
 pub(super) fn decode<T: DeserializeOwned>(json: &[u8]) -> Result<T, Failure> {
@@ -49,6 +51,20 @@ pub(super) fn name(text: &str) -> Result<ShortString, Failure> {
 impl Object {
     pub(super) fn named(self, name: &str) -> Self {
         Self { name: name.to_owned(), ..self }
+    }
+
+    /// Returns the type that a virtual host gives to its new queues, if the request names one.
+    pub(super) fn default_queue_type(&self) -> Result<Option<QueueType>, Failure> {
+        let exported = self.metadata["default_queue_type"].as_str();
+        match self.default_queue_type.as_deref().or(exported) {
+            None | Some("undefined") => Ok(None),
+            Some("classic") => Ok(Some(QueueType::Classic)),
+            Some("quorum") => Ok(Some(QueueType::Quorum)),
+            Some(_) => {
+                Err(Code::PreconditionFailed
+                    .because("default_queue_type must be classic or quorum"))
+            }
+        }
     }
 
     pub(super) fn arguments(&self) -> Result<FieldTable, Failure> {

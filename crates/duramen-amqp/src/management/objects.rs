@@ -108,6 +108,11 @@ impl Call {
     }
 
     pub(super) async fn queues(&self, method: &str, path: &[&str]) -> Answer {
+        if path == ["detailed"]
+            && !self.node.broker.exchanges().read(|it| it.has_host("detailed"))?
+        {
+            return self.list_queues(self.listed(method, &[]).await?).await;
+        }
         let [host, name, ref rest @ ..] = *path else {
             return self.list_queues(self.listed(method, path).await?).await;
         };

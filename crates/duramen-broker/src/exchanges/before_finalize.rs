@@ -33,6 +33,7 @@ impl Exchanges {
         match change {
             Change::SetPolicies(_)
             | Change::DeletePolicy(_)
+            | Change::PreferQuorum { .. }
             | Change::Declare(Declaration { kind: ExchangeType::Hash(_), .. }) => {
                 Ok(require(FeatureLevel::FOURTEEN)?)
             }

@@ -77,6 +77,7 @@ pub(super) fn missing(
         Change::SetPolicies(all) => {
             !is_finished && all.iter().all(|it| !existing.policies().contains_key(&it.id))
         }
+        Change::PreferQuorum { .. } => !is_finished,
         _ => true,
     };
     let existing: BTreeSet<_> = existing.export().collect();
