@@ -4,10 +4,12 @@ import time
 from contextlib import closing
 
 import pytest
-from amqp1 import ACCEPTED, DISPOSITION, NULL, TRANSFER, TRUE, Peer, binary, described, mapped, message, section, text, uint
+from amqp1 import ACCEPTED, DISPOSITION, NULL, TRANSFER, TRUE, Peer, binary, described, mapped, message, section, symbol, text, uint
 from conftest import Cluster
+from pika import BasicProperties
+from secured import wait_for
 from signing import create_key, run
-from test_amqp import addresses, drain, duramen, ready, sender  # noqa: F401
+from test_amqp import addresses, drain, duramen, fresh, ready, refused, sender  # noqa: F401
 from test_amqp_management import api, call  # noqa: F401
 from test_amqp_management import sender as open_channel
 from test_dead_exchange import arrived
@@ -118,7 +120,10 @@ def test_hostname_selects_the_virtual_host(cluster, api, peer, name):
     channel = open_channel(addresses(cluster)[0], name)
     channel.queue_declare(name)
     channel.queue_declare("log", durable=True, arguments={"x-queue-type": "stream"})
-    assert RELEASED in peer.send(peer.attach(f"/queues/{name}"), BODY)
+    with closing(Peer(cluster)) as lost, pytest.raises(ConnectionError, match="no queue"):
+        lost.attach(f"/queues/{name}")
+    with closing(Peer(cluster, hostname=text("vhost:missing"))) as lost, pytest.raises(ConnectionError, match="no virtual host"):
+        lost.attach("/exchanges/amq.topic")
     with pytest.raises(ConnectionError, match="not-found"):
         peer.attach(f"/queues/{name}", receives=True, name="in")
         peer.expect(TRANSFER)
@@ -128,3 +133,67 @@ def test_hostname_selects_the_virtual_host(cluster, api, peer, name):
         with pytest.raises(ConnectionError, match="stream"):
             own.attach("/queues/log", receives=True, name="in")
             own.expect(TRANSFER)
+
+
+def test_plain_name_stays_in_its_virtual_host(cluster, api, sender, name):
+    call(api, "PUT", f"vhosts/{name}")
+    tenant = open_channel(addresses(cluster)[0], name)
+    for channel in sender, tenant:
+        channel.queue_declare(name)
+    sender.basic_publish("", name, "of the default host")
+    with closing(Peer(cluster, hostname=text(f"vhost:{name}"))) as own:
+        assert ACCEPTED in own.send(own.attach(name), BODY)
+        own.give_credit(own.attach(name, receives=True, name="in"), 1)
+        assert own.expect(TRANSFER).endswith(b"body")
+    assert drain(sender, name) == ["of the default host"]
+
+
+def test_older_addresses_reach_their_queue(peer, sender, name):
+    sender.queue_declare(name)
+    sender.queue_bind(name, "amq.topic", name)
+    for address in f"/queue/{name}", f"/amq/queue/{name}", f"/topic/{name}", f"/exchange/amq.topic/{name}":
+        assert ACCEPTED in peer.send(peer.attach(address, name=address), BODY)
+    assert ACCEPTED in peer.send(peer.attach("/exchange/amq.topic"), described(0x73, NULL, NULL, NULL, text(name)) + BODY)
+    assert drain(sender, name) == ["body"] * 5
+
+
+def test_receiver_is_a_consumer(cluster, api, sender, name):
+    sender.queue_declare(name, auto_delete=True)
+    with closing(Peer(cluster)) as peer:
+        peer.attach(f"/queues/{name}", receives=True)
+        assert sender.queue_declare(name, passive=True).method.consumer_count == 1
+        with refused(406, "in use"):
+            fresh(sender).queue_delete(name, if_unused=True)
+    wait_for(lambda: call(api, "GET", f"queues/%2F/{name}") == 404)
+
+
+def test_release_counts_against_the_delivery_limit(peer, sender, name):
+    sender.queue_declare(f"{name}.dead")
+    sender.queue_declare(name, arguments=dead_letters_to(f"{name}.dead", **{"x-delivery-limit": 1}))
+    sender.basic_publish("", name, "poison")
+    peer.give_credit(peer.attach(f"/queues/{name}", receives=True), 2)
+    for delivery in range(2):
+        peer.expect(TRANSFER)
+        peer.put(described(DISPOSITION, TRUE, uint(delivery), NULL, TRUE, described(0x26)))
+    wait_for(lambda: ready(sender, f"{name}.dead") == 1)
+    peer.give_credit(peer.attach(f"/queues/{name}.dead", receives=True, name="dead"), 1)
+    transfer = peer.expect(TRANSFER)
+    assert b"x-opt-deaths" in transfer and b"delivery_limit" in transfer
+
+
+def test_request_of_the_older_version_can_be_answered(peer, sender, name):
+    sender.queue_declare(name)
+    sender.queue_bind(name, "amq.direct", "the key")
+    sent = BasicProperties(reply_to="my/replies", content_encoding="gzip", type="order", priority=3, timestamp=1_700_000_000, headers={"n": 5})
+    sender.basic_publish("amq.direct", "the key", "request", sent)
+    peer.give_credit(peer.attach(f"/queues/{name}", receives=True), 1)
+    transfer = peer.expect(TRANSFER)
+    time_ms = (1_700_000_000_000).to_bytes(8, "big")
+    for part in b"/queues/my%2Freplies", b"gzip", b"x-basic-type\xa1\x05order", b"x-routing-key\xa1\x07the key", b"\x50\x03", time_ms, b"n\x55\x05":
+        assert part in transfer
+
+    reply = described(0x73, *[NULL] * 7, symbol("gzip"), NULL, b"\x83" + time_ms) + BODY
+    sender.queue_declare(f"{name}.replies")
+    assert ACCEPTED in peer.send(peer.attach(f"/queues/{name}.replies", name="out"), reply)
+    _, got, _ = sender.basic_get(f"{name}.replies")
+    assert (got.content_encoding, got.timestamp) == ("gzip", 1_700_000_000)

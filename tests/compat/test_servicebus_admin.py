@@ -270,4 +270,6 @@ def test_dead_letters_that_expire_in_native_queues_stop_multiplying(cluster, nam
             settings = f"--set ttl=1s --set expired=bury --set dead.letters={name}-{other}"
             run(cluster, f"queue create {name}-{topic}{queue} --topic {name}-{topic} {settings}")
     produce(cluster, f"{name}-p", "again")
-    wait_for(lambda: json.loads(run(cluster, f"queue describe {name}-qs --json"))["partitions"][0]["dead"] == 32)
+    wait_for(lambda: json.loads(run(cluster, f"queue describe {name}-qs --json"))["partitions"][0]["dead"] == 2 + 8 + 32)
+    ends = [json.loads(run(cluster, f"topic describe {name}-{it} --json"))["partitions"][0]["high_watermark"] for it in "pq"]
+    assert ends == [1 + 4 + 16, 2 + 8 + 32]

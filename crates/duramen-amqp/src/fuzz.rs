@@ -140,6 +140,8 @@ fn addressed(bytes: &[u8]) -> Verdict {
         headers: headers.into_iter().collect(),
         priority: None,
         ttl_ms: None,
+        content_encoding: None,
+        created_ms: None,
         reply_to: Some(reply_to.into()),
     };
     let Ok(message) = message_of(&sent) else { return Verdict::Refused };

@@ -152,6 +152,10 @@ impl Entity {
         &self.queue.name
     }
 
+    pub(crate) const fn queue(&self) -> &Arc<Queue> {
+        &self.queue
+    }
+
     pub(crate) fn is_exclusive(&self) -> bool {
         self.queue.lifetime().holder.is_some()
     }

@@ -1,36 +1,59 @@
-//! The addresses of RabbitMQ 4, which lead to its exchanges and queues instead of entities.
+//! The addresses of RabbitMQ, which lead to its exchanges and queues instead of entities.
+
+pub(crate) mod properties;
+
+use std::sync::atomic::Ordering;
 
 use duramen_topology::labels::ID;
 use duramen_topology::names::DEFAULT_HOST;
 use percent_encoding::percent_decode_str;
 
+use crate::client::Client;
 use crate::entity::{path_of, topic_of};
-use crate::node::Node;
 
 /// Where a message goes. A queue is a key at the exchange without a name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Address {
     pub(crate) exchange: String,
-    pub(crate) key: String,
+    /// Without it, the subject of each message is its key.
+    pub(crate) key: Option<String>,
 }
 
 impl Address {
     /// Reads `/queues/QUEUE`, `/exchanges/EXCHANGE` or `/exchanges/EXCHANGE/KEY`.
     pub(crate) fn parse(address: &str) -> Option<Self> {
         let parts: Vec<&str> = address.splitn(5, '/').collect();
-        let (exchange, key) = match parts[..] {
-            ["", "queues", queue] => ("", queue),
-            ["", "exchanges", exchange] if !exchange.is_empty() => (exchange, ""),
-            ["", "exchanges", exchange, key] if !exchange.is_empty() => (exchange, key),
-            _ => return None,
-        };
+        match parts[..] {
+            ["", "queues", queue] => Self::decode("", queue),
+            ["", "exchanges", exchange] if !exchange.is_empty() => Self::decode(exchange, ""),
+            ["", "exchanges", exchange, key] if !exchange.is_empty() => Self::decode(exchange, key),
+            _ => None,
+        }
+    }
+
+    /// Reads the forms of RabbitMQ 3. A `$` marks a part of an entity, such as its dead letters.
+    fn parse_older(address: &str) -> Option<Self> {
+        if address.contains("/$") {
+            return None;
+        }
+        let parts: Vec<&str> = address.splitn(5, '/').collect();
+        match parts[..] {
+            ["", "queue", queue] | ["", "amq", "queue", queue] => Self::decode("", queue),
+            ["", "topic", key] => Self::decode("amq.topic", key),
+            ["", "exchange", exchange, key] => Self::decode(exchange, key),
+            ["", "exchange", exchange] => Some(Self { key: None, ..Self::decode(exchange, "")? }),
+            _ => None,
+        }
+    }
+
+    fn decode(exchange: &str, key: &str) -> Option<Self> {
         let decode = |part| Some(percent_decode_str(part).decode_utf8().ok()?.into_owned());
-        Some(Self { exchange: decode(exchange)?, key: decode(key)? })
+        Some(Self { exchange: decode(exchange)?, key: Some(decode(key)?) })
     }
 
     /// Returns the local name of a queue.
     pub(crate) fn queue(&self) -> Option<&str> {
-        self.exchange.is_empty().then_some(&self.key)
+        if self.exchange.is_empty() { self.key.as_deref() } else { None }
     }
 }
 
@@ -39,17 +62,29 @@ pub(crate) fn host(hostname: Option<&str>) -> &str {
     hostname.and_then(|it| it.strip_prefix("vhost:")).unwrap_or(DEFAULT_HOST)
 }
 
-impl Node {
-    /// Like [`Address::parse`], but an existing entity keeps its path.
+impl Client {
+    /// Returns `None` if the address of a link is the path of an entity.
     pub(crate) fn rabbit_address(&self, address: &str) -> Option<Address> {
-        let parsed = Address::parse(address)?;
-        let name = self.name_of(&path_of(address));
-        let is_entity = self.broker.metadata().read(|state| {
+        let mut parsed = Address::parse(address);
+        if !self.has_sent_token.load(Ordering::Relaxed) {
+            parsed = parsed.or_else(|| Address::parse_older(address));
+        }
+        // Entities are only in the default host.
+        if self.host != DEFAULT_HOST && !address.is_empty() {
+            let queue = || Address { exchange: String::new(), key: Some(address.to_owned()) };
+            return Some(parsed.unwrap_or_else(queue));
+        }
+        parsed.filter(|_| !self.is_entity(address))
+    }
+
+    fn is_entity(&self, address: &str) -> bool {
+        let name = self.node.name_of(&path_of(address));
+        let found = self.node.broker.metadata().read(|state| {
             let is_declared =
                 state.queues().get(&name).is_some_and(|it| it.settings.contains_key(ID));
             state.topic(&topic_of(&name)).is_some() && !is_declared && state.stream(&name).is_none()
         });
-        (!is_entity.unwrap_or(false)).then_some(parsed)
+        found.unwrap_or(false)
     }
 }
 
@@ -59,7 +94,8 @@ mod tests {
 
     #[test]
     fn parts_are_percent_decoded_and_counted() {
-        let parse = |text| Address::parse(text).map(|it| format!("{}|{}", it.exchange, it.key));
+        let parse =
+            |text| Address::parse(text).map(|it| format!("{}|{}", it.exchange, it.key.unwrap()));
         assert_eq!(parse("/queues/a%2Fb").as_deref(), Some("|a/b"));
         assert_eq!(parse("/exchanges/x").as_deref(), Some("x|"));
         assert_eq!(parse("/exchanges/x/k%20").as_deref(), Some("x|k "));

@@ -12,6 +12,7 @@ use crate::entity::Entity;
 use crate::format::{LAST_MILLIS, ids, time};
 use crate::memory;
 use crate::message::Message;
+use crate::node::Node;
 
 pub(crate) const DEAD_REASON: &str = "DeadLetterReason";
 pub(crate) const DEAD_DESCRIPTION: &str = "DeadLetterErrorDescription";
@@ -76,6 +77,11 @@ impl Shown {
             self.0.delivery_annotations.insert(Value::Symbol("x-opt-lock-token".into()), token);
         }
         self
+    }
+
+    /// Adds the properties of AMQP 0-9-1. `queue` is the local name.
+    pub(crate) fn add_rabbit_properties(&mut self, node: &Node, queue: &str, delivery: &Delivery) {
+        crate::rabbit::properties::add(&mut self.0, node, queue, delivery);
     }
 
     /// Adds the work of showing the message to `work`.

@@ -36,6 +36,12 @@ pub(crate) fn message_of(it: &Addressed) -> Result<Message, Failure> {
     if let Some(priority) = it.priority {
         properties = properties.with_priority(priority);
     }
+    if let Some(encoding) = &it.content_encoding {
+        properties = properties.with_content_encoding(name(encoding)?);
+    }
+    if let Some(millis) = it.created_ms.and_then(|it| u64::try_from(it).ok()) {
+        properties = properties.with_timestamp(millis / 1_000);
+    }
     if let Some(address) = &it.reply_to {
         properties = properties.with_reply_to(name(address)?);
     }

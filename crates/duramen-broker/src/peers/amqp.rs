@@ -47,6 +47,10 @@ pub struct Addressed {
     pub priority: Option<u8>,
     /// Its time to live.
     pub ttl_ms: Option<u32>,
+    /// The encoding of its body.
+    pub content_encoding: Option<String>,
+    /// When its sender has created it.
+    pub created_ms: Option<i64>,
     /// Where a reply should go.
     pub reply_to: Option<String>,
 }

@@ -91,7 +91,7 @@ impl Link {
             channel: Arc::clone(channel),
             handle,
             their_handle: theirs.handle.0,
-            rabbit: ours.as_deref().and_then(|it| channel.client.node.rabbit_address(it)),
+            rabbit: ours.as_deref().and_then(|it| channel.client.rabbit_address(it)),
             path: path_of(&ours.unwrap_or_default()),
             their_address,
             answer: Mutex::new(Some(answer)),

@@ -1,17 +1,19 @@
 //! Opens a queue of RabbitMQ for a receiver, and keeps its messages until the client settles them.
 
-use duramen_broker::labels::amqp::counts_requeues;
-use duramen_broker::{Operation, Receipt, Resource, Session};
+use duramen_broker::{Counted, Operation, Receipt, Resource, Session};
 use duramen_env::panics::lock;
 use duramen_queue::Outcome;
 use duramen_topology::names;
 use tokio::time::{sleep, timeout};
 
+use crate::client::Verdict;
 use crate::client::link::Link;
 use crate::entity::Entity;
-use crate::error::{Condition, Failure};
+use crate::error::{Condition, Failure, persist};
 use crate::rabbit::Address;
 use crate::{limits, settle};
+
+pub(super) const FAILURE: Verdict = Outcome::Retry { delay: None, error: String::new() };
 
 pub(super) async fn open(
     link: &Link,
@@ -35,17 +37,17 @@ pub(super) async fn open(
     Ok(entity)
 }
 
-/// Whether a queue counts the messages of a receiver that has left. A policy may be newer than the link.
-pub(super) fn counts_failures(link: &Link, user: &Session, queue: &str) -> bool {
-    let current = link.client().node.broker.queues().known_queue(user, queue);
-    current.ok().flatten().is_some_and(|it| counts_requeues(&it.settings))
+/// Counts a receiver among the consumers of its queue.
+pub(super) async fn count(link: &Link, entity: &Entity) -> Result<Counted, Failure> {
+    let queues = link.client().node.broker.queues();
+    let counted = persist(|| queues.add_consumer(entity.queue(), false)).await?;
+    counted.ok_or_else(|| Condition::NotAllowed.because("the queue has an exclusive consumer"))
 }
 
 /// Returns the messages of a receiver that has left, as failures. One of them may have crashed it.
 pub(super) async fn fail(link: &Link, user: &Session, entity: &Entity, receipts: &[Receipt]) {
-    let failure = || Outcome::Retry { delay: None, error: String::new() };
     for part in receipts.chunks(limits::CALL_MESSAGES) {
-        let outcomes = part.iter().map(|receipt| (*receipt, failure())).collect();
+        let outcomes = part.iter().map(|receipt| (*receipt, FAILURE)).collect();
         settle::all(link.client(), user, entity, outcomes).await;
     }
 }

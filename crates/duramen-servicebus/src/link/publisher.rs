@@ -3,13 +3,16 @@
 use std::sync::Arc;
 
 use duramen_broker::{Addressed, Publication, Session};
+use duramen_metadata::State;
+use duramen_topology::names;
 use duramen_types::ErrorKind;
 use fe2o3_amqp_types::messaging::{DeliveryState, Released};
 use serde_amqp::Value;
+use serde_amqp::primitives::Timestamp;
 
 use super::intake::{Arrived, Incoming, Intake};
 use crate::client::link::Link;
-use crate::error::{Condition, Failure};
+use crate::error::{Condition, Failure, persist};
 use crate::format::{Budget, as_integer, as_text};
 use crate::message::Message;
 use crate::rabbit::Address;
@@ -22,7 +25,34 @@ const USUAL_PRIORITY: u8 = 4;
 pub(super) async fn publish(mut intake: Intake) -> Result<(), Failure> {
     let link = Arc::clone(&intake.link);
     link.client().session(&link.path)?;
+    Box::pin(check_target(&link)).await?;
     intake.run(|intake, transfers| Box::pin(step(intake, transfers))).await
+}
+
+/// Refuses a link to what does not exist, because a released message names no cause.
+async fn check_target(link: &Link) -> Result<(), Failure> {
+    let broker = &link.client().node.broker;
+    let host = &link.client().host;
+    let queue = link.rabbit.as_ref().and_then(Address::queue);
+    let has_queue = |state: &State, local: &str| {
+        let name = names::full(host, local);
+        state.queues().get(&name).is_some() || state.stream(&name).is_some()
+    };
+    let missing = || -> Result<Option<String>, Failure> {
+        if !broker.exchanges().read(|it| it.has_host(host))? {
+            return Ok(Some(format!("no virtual host '{host}'")));
+        }
+        // The names of direct reply-to are no queues.
+        let Some(queue) = queue.filter(|it| !it.starts_with("amq.")) else { return Ok(None) };
+        if broker.metadata().read(|state| has_queue(state, queue))? {
+            return Ok(None);
+        }
+        Ok(Some(format!("no queue '{queue}' in the virtual host '{host}'")))
+    };
+    if missing()?.is_some() {
+        persist(|| broker.metadata().refresh()).await?;
+    }
+    missing()?.map_or(Ok(()), |reason| Err(Condition::NotFound.because(reason)))
 }
 
 async fn step(intake: &Intake, transfers: &mut Arrived) -> Result<(), Failure> {
@@ -91,11 +121,13 @@ async fn decode(
     let priority = message.header.priority.0;
     Ok(Addressed {
         exchange,
-        routing_key: key,
+        routing_key: key.or_else(|| message.properties.subject.clone()).unwrap_or_default(),
         record: message.to_record(link.client().now(), None, false),
         headers: typed_headers(&message),
         priority: (priority != USUAL_PRIORITY).then_some(priority),
         ttl_ms: message.header.ttl,
+        content_encoding: message.properties.content_encoding.clone().map(|it| it.0),
+        created_ms: message.properties.creation_time.as_ref().map(Timestamp::milliseconds),
         reply_to: reply_to.map(|it| reply_queue(it).unwrap_or_else(|| it.clone())),
     })
 }

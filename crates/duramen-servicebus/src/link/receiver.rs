@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use duramen_broker::labels::amqp::counts_requeues;
 use duramen_broker::limits::LONG_WAIT;
-use duramen_broker::{BrokerError, Receipt, ReceiveRequest, Received, Session};
+use duramen_broker::{BrokerError, Receipt, ReceiveRequest, Received, Session, Taking};
 use duramen_env::panics::lock;
 use duramen_net::Charge;
 use duramen_queue::{Outcome, SessionLock, Standing, Take};
@@ -23,6 +24,7 @@ use crate::client::link::Link;
 use crate::entity::{Entity, Use};
 use crate::error::{Condition, Failure, persist};
 use crate::format::{as_integer, ids};
+use crate::rabbit::Address;
 use crate::shown::Shown;
 use crate::{limits, settle};
 
@@ -82,6 +84,10 @@ pub(super) async fn serve(
         Some(address) => Box::pin(holding::open(&link, &user, address)).await?,
         None => Entity::open(&client.node, &user, &link.path, purpose).await?,
     };
+    let mut counted = None;
+    if link.rabbit.is_some() {
+        counted = Some(Box::pin(holding::count(&link, &entity)).await?);
+    }
     let held = match wishes.session {
         Some(filter) => {
             Some(session::accept(&link, entity.name(), filter, wishes.session_wait).await?)
@@ -110,6 +116,10 @@ pub(super) async fn serve(
     disposed.close();
     drop(Box::pin(receiver.settle(&mut disposed)).await);
     receiver.clean_up(&user).await;
+    if let Some(counted) = counted {
+        let taking = if wishes.deletes { Taking::Unacknowledged } else { Taking::Acknowledged };
+        client.node.broker.queues().remove_consumer(counted, taking).await;
+    }
     ended.map(drop)
 }
 
@@ -230,14 +240,17 @@ impl Receiver<'_> {
         let mut work = 0;
         for (delivery, receipt) in received.taken.deliveries.iter().zip(&receipts).take(wanted) {
             let token = ids::token(entity.place(&received.source), receipt);
-            let message = Shown::delivered(
+            let mut shown = Shown::delivered(
                 entity,
                 &received,
                 delivery,
                 Some(started).filter(|_| !self.deletes),
             )
-            .locked((!self.deletes).then(|| Value::Uuid(token.into())))
-            .encode(&mut work);
+            .locked((!self.deletes).then(|| Value::Uuid(token.into())));
+            if let Some(queue) = link.rabbit.as_ref().and_then(Address::queue) {
+                shown.add_rabbit_properties(&client.node, queue, delivery);
+            }
+            let message = shown.encode(&mut work);
             let tag = ids::tag(token);
             // A deleted message cannot go back, so it waits for credit.
             if self.deletes {
@@ -270,10 +283,15 @@ impl Receiver<'_> {
         let (client, mut batch) = (self.link.client(), Vec::new());
         while disposed.recv_many(&mut batch, limits::CALL_MESSAGES).await > 0 {
             let user = client.session(&self.link.path)?;
-            let outcomes = batch
-                .iter_mut()
-                .map(|it| (it.receipt, std::mem::replace(&mut it.outcome, Outcome::Release)))
-                .collect();
+            let counts_releases = self.counts_releases(&user);
+            let mut outcomes = Vec::new();
+            for it in &mut batch {
+                let mut outcome = std::mem::replace(&mut it.outcome, Outcome::Release);
+                if counts_releases && outcome == Outcome::Release {
+                    outcome = holding::FAILURE;
+                }
+                outcomes.push((it.receipt, outcome));
+            }
             let results = settle::all(client, &user, &self.entity, outcomes).await;
             for (it, result) in batch.iter().zip(&results) {
                 // Java's client then repeats its disposition.
@@ -297,6 +315,15 @@ impl Receiver<'_> {
         Ok(())
     }
 
+    /// Whether a returned message has failed, as in RabbitMQ. A policy may be newer than the link.
+    fn counts_releases(&self, user: &Session) -> bool {
+        if self.link.rabbit.is_none() {
+            return false;
+        }
+        let current = self.link.client().node.broker.queues().known_queue(user, self.entity.name());
+        current.ok().flatten().is_some_and(|it| counts_requeues(&it.settings))
+    }
+
     async fn clean_up(&self, user: &Session) {
         let (client, name) = (self.link.client(), self.entity.name());
         if let Some(held) = &self.held {
@@ -305,7 +332,7 @@ impl Receiver<'_> {
         // A client of Service Bus can still settle by the lock token.
         if !client.has_sent_token.load(Ordering::Relaxed) {
             let abandoned = std::mem::take(&mut *lock(&self.link.abandoned));
-            if self.link.rabbit.is_some() && holding::counts_failures(self.link, user, name) {
+            if self.counts_releases(user) {
                 holding::fail(self.link, user, &self.entity, &abandoned).await;
             } else {
                 self.release(user, &abandoned).await;
