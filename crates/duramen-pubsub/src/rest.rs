@@ -4,7 +4,7 @@
 mod binding;
 mod failure;
 mod routes;
-mod unread;
+mod shared_body;
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ use tonic::body::Body;
 use tonic::service::AxumBody;
 
 pub(crate) use self::binding::Binding;
-pub(crate) use self::unread::SharedBody;
+pub(crate) use self::shared_body::SharedBody;
 use crate::decode::Shape;
 use crate::error::CallError;
 use crate::inflate::inflate;
