@@ -4,7 +4,7 @@ import time
 from contextlib import closing
 
 import pytest
-from amqp1 import ACCEPTED, DISPOSITION, NULL, TRANSFER, TRUE, Peer, binary, described, mapped, message, section, symbol, text, uint
+from amqp1 import ACCEPTED, DETACH, DISPOSITION, FALSE, NULL, TRANSFER, TRUE, Peer, binary, described, mapped, message, section, symbol, text, uint
 from conftest import Cluster
 from pika import BasicProperties
 from secured import wait_for
@@ -146,6 +146,19 @@ def test_plain_name_stays_in_its_virtual_host(cluster, api, sender, name):
         own.give_credit(own.attach(name, receives=True, name="in"), 1)
         assert own.expect(TRANSFER).endswith(b"body")
     assert drain(sender, name) == ["of the default host"]
+
+
+def test_outcome_after_a_detach_gets_no_false_answer(peer, sender, name):
+    sender.queue_declare(name)
+    sender.basic_publish("", name, "locked")
+    link = peer.attach(name, receives=True)
+    peer.give_credit(link, 1)
+    peer.expect(TRANSFER)
+    peer.put(described(DETACH, uint(link)))
+    peer.expect(DETACH)
+    for delivery in 0, 7:
+        peer.put(described(DISPOSITION, TRUE, uint(delivery), NULL, FALSE, ACCEPTED + b"\x45"))
+    assert b"\x52\x07" in peer.expect(DISPOSITION)
 
 
 def test_older_addresses_reach_their_queue(peer, sender, name):

@@ -1,6 +1,6 @@
 //! Serves one connection: reads its frames, and passes them to its links.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -66,6 +66,7 @@ pub(crate) async fn serve(
         client: &client,
         channels: BTreeMap::new(),
         links: BTreeMap::new(),
+        detached: BTreeSet::new(),
         tasks: Vec::new(),
         unpaid: 0,
     };
@@ -111,6 +112,8 @@ struct Reader<'a> {
     channels: BTreeMap<u16, Arc<Channel>>,
     /// By their channel and the client's handle.
     links: BTreeMap<(u16, u32), Inlet>,
+    /// The channels and ids of the deliveries that the client's last `detach` has left unsettled.
+    detached: BTreeSet<(u16, u32)>,
     /// A link finishes its work after its inlet was dropped.
     tasks: Vec<TaskHandle<()>>,
     /// The work for large performatives since the last slice.
@@ -213,12 +216,13 @@ impl Reader<'_> {
             Performative::Disposition(_) => {}
             Performative::Detach(detach) => {
                 if let Some(link) = self.links.remove(&(number, detach.handle.0)) {
-                    link.detach(detach.closed);
+                    self.detached = link.detach(detach.closed);
                 }
             }
             Performative::End(_) => {
                 channel.end();
                 self.channels.remove(&number);
+                self.detached.retain(|(channel, _)| *channel != number);
                 self.links.extract_if((number, 0)..=(number, u32::MAX), |_, _| true).for_each(drop);
             }
             Performative::Open(_) | Performative::Begin(_) | Performative::Close(_) => {
@@ -267,6 +271,10 @@ impl Reader<'_> {
             && found.len() <= last.wrapping_sub(it.first) as usize
         {
             lock(&self.client.transactions).fail(&state.txn_id, &lock_lost(false));
+        }
+        // Its lock is still valid. The answer to its `detach` makes the client settle by the lock token.
+        if found.is_empty() && self.detached.contains(&(number, it.first)) {
+            return;
         }
         if found.is_empty() && !it.settled {
             return channel.send(&Disposition {

@@ -16,7 +16,7 @@ use crate::message::{Body, Message, Payload};
 use crate::rabbit::Address;
 use crate::rules::evaluate::Fixed;
 use crate::rules::{Evaluation, Rules};
-use crate::websocket::{Wish, wish_of};
+use crate::websocket::{FirstRequest, first_request};
 
 /// A value of one byte takes two hundred in a map, which a message and its record both have.
 const VALUES: MemoryLimit = MemoryLimit { base: 1 << 20, per_byte: 1_024 };
@@ -60,7 +60,7 @@ pub const DECODERS: &[Decoder] = &[
     },
     Decoder {
         name: "servicebus-websocket",
-        run: |bytes| verdict(matches!(wish_of(bytes), Some(Wish::WebSocket(_)))),
+        run: |bytes| verdict(matches!(first_request(bytes), Some(FirstRequest::WebSocket(_)))),
         seeds: || vec![UPGRADE.into()],
         seal: None,
         memory: MemoryLimit::MESSAGES,

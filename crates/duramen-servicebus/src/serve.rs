@@ -13,7 +13,7 @@ use crate::connection;
 use crate::error::Failure;
 use crate::format::{AMQP_HEADER, SASL_HEADER};
 use crate::node::Node;
-use crate::websocket::{self, Wish};
+use crate::websocket::{self, FirstRequest};
 
 /// Returns the protocol for the AMQP port. With `creates_entities`, a node without security creates
 /// an entity at its first use.
@@ -60,12 +60,16 @@ async fn serve_http(
         _ = stopping.wait_for(|stop| *stop) => return Ok(()),
     };
     match wish {
-        Wish::Http => {
+        FirstRequest::Http => {
             let memory = Arc::clone(node.broker.client_memory());
             http1::serve_opened(opened, &memory, node, stopping).await;
             Ok(())
         }
-        Wish::WebSocket(protocol) => websocket::serve(node, opened, protocol, stopping).await,
-        Wish::Refused(status, reason) => Ok(websocket::refuse(opened, status, reason).await?),
+        FirstRequest::WebSocket(protocol) => {
+            websocket::serve(node, opened, protocol, stopping).await
+        }
+        FirstRequest::Refused(status, reason) => {
+            Ok(websocket::refuse(opened, status, reason).await?)
+        }
     }
 }

@@ -30,7 +30,7 @@ const PROTOCOLS: [&str; 2] = ["AMQPWSB10", "amqp"];
 
 /// What the first request of a connection asks for.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Wish {
+pub(crate) enum FirstRequest {
     Http,
     /// A WebSocket with this subprotocol.
     WebSocket(&'static str),
@@ -39,16 +39,16 @@ pub(crate) enum Wish {
 }
 
 /// Reads the head of the first request. The returned connection still has all its bytes.
-pub(crate) async fn peek(opened: Opened) -> io::Result<(Opened, Wish)> {
+pub(crate) async fn peek(opened: Opened) -> io::Result<(Opened, FirstRequest)> {
     let Opened { start, mut connection, remote } = opened;
     let mut head = start.to_vec();
     let wish = loop {
-        if let Some(wish) = wish_of(&head) {
+        if let Some(wish) = first_request(&head) {
             break wish;
         }
         let room = limits::UPGRADE_BYTES_MAX - head.len();
         if room == 0 || connection.read_buf(&mut (&mut head).limit(room)).await? == 0 {
-            break Wish::Http;
+            break FirstRequest::Http;
         }
     };
     let (input, output) = tokio::io::split(connection);
@@ -57,19 +57,19 @@ pub(crate) async fn peek(opened: Opened) -> io::Result<(Opened, Wish)> {
 }
 
 /// Returns `None` if the head is incomplete.
-pub(crate) fn wish_of(head: &[u8]) -> Option<Wish> {
+pub(crate) fn first_request(head: &[u8]) -> Option<FirstRequest> {
     let mut headers = [httparse::EMPTY_HEADER; limits::UPGRADE_HEADERS_MAX];
     let mut request = httparse::Request::new(&mut headers);
     match request.parse(head) {
         Ok(httparse::Status::Complete(_)) => {}
         Ok(httparse::Status::Partial) => return None,
-        Err(_) => return Some(Wish::Http),
+        Err(_) => return Some(FirstRequest::Http),
     }
     // Java's client sends a whole URL.
     let uri: http::Uri = request.path.and_then(|it| it.parse().ok()).unwrap_or_default();
     let path = percent_decode_str(uri.path()).decode_utf8_lossy();
     if request.method != Some("GET") || !path.trim_matches('/').eq_ignore_ascii_case(PATH) {
-        return Some(Wish::Http);
+        return Some(FirstRequest::Http);
     }
     let values = |name: &'static str| {
         let named = request.headers.iter().filter(move |it| it.name.eq_ignore_ascii_case(name));
@@ -81,17 +81,18 @@ pub(crate) fn wish_of(head: &[u8]) -> Option<Wish> {
         || values("user-agent").any(|it| it.starts_with("Mozilla/"))
         || values("accept-language").next().is_some()
     {
-        return Some(Wish::Refused(
+        return Some(FirstRequest::Refused(
             "403 Forbidden",
             "requests from web browsers are not supported",
         ));
     }
     let mut offered = values("sec-websocket-protocol").flat_map(|it| it.split(','));
     Some(match offered.find_map(|name| PROTOCOLS.into_iter().find(|it| *it == name.trim())) {
-        Some(protocol) => Wish::WebSocket(protocol),
-        None => {
-            Wish::Refused("400 Bad Request", "a WebSocket needs the subprotocol AMQPWSB10 or amqp")
-        }
+        Some(protocol) => FirstRequest::WebSocket(protocol),
+        None => FirstRequest::Refused(
+            "400 Bad Request",
+            "a WebSocket needs the subprotocol AMQPWSB10 or amqp",
+        ),
     })
 }
 
@@ -196,14 +197,14 @@ mod tests {
     fn only_the_path_of_the_websocket_leaves_the_administration() {
         let wish = |target: &str| {
             let head = format!("GET {target} HTTP/1.1\r\nSec-WebSocket-Protocol: amqp\r\n\r\n");
-            assert_eq!(wish_of(&head.as_bytes()[..head.len() - 1]), None);
-            wish_of(head.as_bytes())
+            assert_eq!(first_request(&head.as_bytes()[..head.len() - 1]), None);
+            first_request(head.as_bytes())
         };
         for target in ["/%24servicebus/websocket/", "https://h:443/$servicebus/websocket?a=1"] {
-            assert_eq!(wish(target), Some(Wish::WebSocket("amqp")));
+            assert_eq!(wish(target), Some(FirstRequest::WebSocket("amqp")));
         }
         for target in ["/$Resources/queues", "/orders/$servicebus/websocket"] {
-            assert_eq!(wish(target), Some(Wish::Http));
+            assert_eq!(wish(target), Some(FirstRequest::Http));
         }
     }
 }

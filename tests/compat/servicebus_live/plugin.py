@@ -1,6 +1,7 @@
 """A plugin of pytest that replaces Microsoft's tools for creating resources. The tests themselves stay unchanged.
 
-SERVICEBUS has the connection string, and SHARE the part of the tests to run, such as 2/8.
+SERVICEBUS has the connection string, and SHARE the part of the tests to run, such as 2/8. A secured cluster also
+needs REQUESTS_CA_BUNDLE and a TOKEN.
 """
 
 import inspect
@@ -21,7 +22,7 @@ ADDRESS = parse_connection_string(CONNECTION).fully_qualified_namespace
 
 class Credential:
     def get_token(self, *_, **__):
-        return AccessToken("dummy", int(time.time()) + 3600)
+        return AccessToken(os.environ.get("TOKEN", "dummy"), int(time.time()) + 3600)
 
 
 def unchanged(test):
@@ -39,7 +40,7 @@ def preparer(create):
         def decorate(test):
             @wraps(test)
             def prepared(*arguments, **resources):
-                with admin_client(CONNECTION) as admin:
+                with admin_client(CONNECTION, connection_verify=os.environ.get("REQUESTS_CA_BUNDLE", True)) as admin:
                     resources |= create(admin, uuid.uuid4().hex, resources, properties)
                 return test(*arguments, **resources)
 
@@ -110,7 +111,8 @@ def replace_tools():
         set_custom_default_matcher=nothing,
     )
     ServiceBusClient.__init__ = connect_locally
-    management._management_client.RequestsTransport = PlainTransport
+    if "TOKEN" not in os.environ:
+        management._management_client.RequestsTransport = PlainTransport
 
 
 def pytest_collection_modifyitems(items):

@@ -10,11 +10,13 @@ import sys
 from collections import Counter
 from contextlib import ExitStack
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from xml.etree import ElementTree
 
 from conftest import Cluster
 from servicebus_samples.exceptions import exception_of
 from servicebus_samples.run import PACKAGE, unpack
+from signing import create_key
 
 HERE = Path(__file__).resolve().parent
 CACHE = HERE.parents[2] / "target/compat/servicebus-live-source"
@@ -30,17 +32,31 @@ SUITES = {
 SECONDS = 600
 
 
+def start_server(cleanup, is_secure):
+    """Returns the variables with which the plugin reaches it."""
+    cluster = Cluster(1, "--no-auto-create-topics", *["--secure"] * is_secure)
+    cleanup.callback(cluster.stop)
+    connection = cluster.nodes[1]["servicebus"]
+    if not is_secure:
+        return {"SERVICEBUS": connection}
+    name, key = create_key(cluster, "admin", Path(cleanup.enter_context(TemporaryDirectory())) / "key")
+    return {
+        "SERVICEBUS": f"{connection.split(';')[0]};SharedAccessKeyName={name};SharedAccessKey={key}",
+        "REQUESTS_CA_BUNDLE": cluster.ready["ca"],
+        "TOKEN": Path(cluster.ready["token_file"]).read_text().strip(),
+    }
+
+
 def start(suite, only, cleanup):
     """Returns each process of a suite with the file of its results."""
     files, count = SUITES[suite]
-    cluster = Cluster(1, "--no-auto-create-topics")
-    cleanup.callback(cluster.stop)
+    server = start_server(cleanup, is_secure=suite == "administration")
     started = []
     for place in range(count):
         report = CACHE / f"{suite}-{place}.xml"
         report.unlink(missing_ok=True)
         options = ["-q", "--noconftest", "-c", os.devnull, "--rootdir=.", "-p", "servicebus_live.plugin", f"--timeout={SECONDS}", "--show-capture=no"]
-        environment = {"SERVICEBUS": cluster.nodes[1]["servicebus"], "SHARE": f"{place}/{count}", "PYTHONPATH": f"{HERE.parent}:{TESTS}"}
+        environment = server | {"SHARE": f"{place}/{count}", "PYTHONPATH": f"{HERE.parent}:{TESTS}"}
         log = cleanup.enter_context(report.with_suffix(".log").open("w"))
         command = [sys.executable, "-m", "pytest", *options, f"--junitxml={report}", "-k", only, *files]
         process = subprocess.Popen(command, cwd=TESTS, env=environment, stdout=log, stderr=log)

@@ -1,5 +1,6 @@
 //! Starts the task of a link, and passes the client's frames to it.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use duramen_broker::Receipt;
@@ -172,19 +173,22 @@ impl Inlet {
         Ok(())
     }
 
-    pub(crate) fn detach(self, closed: bool) {
-        self.leave(Leaving::Detach { closed });
+    /// Returns the channel and the id of each unsettled delivery.
+    pub(crate) fn detach(self, closed: bool) -> BTreeSet<(u16, u32)> {
+        self.leave(Leaving::Detach { closed })
     }
 
-    fn leave(&self, how: Leaving) {
+    fn leave(&self, how: Leaving) -> BTreeSet<(u16, u32)> {
         let Link { channel, their_handle, left, abandoned, .. } = &*self.link;
         let mut unsettled = lock(&channel.client.unsettled);
         let own = unsettled
             .extract_if((channel.number, 0)..=(channel.number, u32::MAX), |_, (handle, _)| {
                 handle == their_handle
             });
-        lock(abandoned).extend(own.map(|(_, (_, receipt))| receipt));
+        let own: Vec<_> = own.collect();
+        lock(abandoned).extend(own.iter().map(|(_, (_, receipt))| *receipt));
         left.send_modify(|left| *left = left.or(Some(how)));
+        own.into_iter().map(|(id, _)| id).collect()
     }
 }
 
