@@ -258,6 +258,9 @@ impl Clients<'_> {
     /// Completes a batch. It may abandon the last message, which leaves none unsettled.
     async fn process(&self, peer: &mut Peer, held: &Held) -> Outcome {
         let batch = self.receive(peer, held).await?;
+        if held.forwarding.is_some() && batch.len() > 1 && self.one_in(2) {
+            return self.complete(peer, held, &batch).await;
+        }
         for (place, delivery) in batch.iter().enumerate() {
             self.hesitate().await;
             if place + 1 == batch.len() && self.one_in(3) {
@@ -266,7 +269,7 @@ impl Clients<'_> {
                 self.record(|it| it.confirmed(held.owner, began));
                 self.saw("abandon", (held.owner, tick_in(delivery.body())));
             } else {
-                self.complete(peer, held, delivery).await?;
+                self.complete(peer, held, std::slice::from_ref(delivery)).await?;
             }
         }
         Ok(())
@@ -280,7 +283,7 @@ impl Clients<'_> {
                 return peer.close().await;
             }
             for delivery in &batch {
-                self.complete(peer, &held, delivery).await?;
+                self.complete(peer, &held, std::slice::from_ref(delivery)).await?;
             }
             self.renew(peer, &held).await?;
         }
@@ -307,13 +310,21 @@ impl Clients<'_> {
         Ok(batch)
     }
 
-    async fn complete(&self, peer: &mut Peer, held: &Held, delivery: &Delivery) -> Outcome {
-        let (number, attempt) = (tick_in(delivery.body()), self.tick());
-        let announce = || self.record(|it| it.completing(held.owner, number, attempt));
+    /// Completes messages at once. Without transactions, that is possible only for one.
+    async fn complete(&self, peer: &mut Peer, held: &Held, deliveries: &[Delivery]) -> Outcome {
+        let attempts: Vec<_> =
+            deliveries.iter().map(|it| (tick_in(it.body()), self.tick())).collect();
+        let announce = || {
+            for &(number, attempt) in &attempts {
+                self.record(|it| it.completing(held.owner, number, attempt));
+            }
+        };
         let (event, outcome) = if let Some((coordinator, outputs)) = held.forwarding {
             let id = peer.declare(coordinator).await?;
-            peer.complete(delivery, Some(&id)).await?;
-            peer.send(outputs, "output", &attempt.to_be_bytes(), Some(&id)).await?;
+            for (delivery, (_, attempt)) in deliveries.iter().zip(&attempts) {
+                peer.complete(delivery, Some(&id)).await?;
+                peer.send(outputs, "output", &attempt.to_be_bytes(), Some(&id)).await?;
+            }
             let state = self.one_in(2).then(|| self.record(|it| it.writing(held.owner)));
             if let Some(state) = state {
                 peer.set_state(&held.management, &state.to_be_bytes(), Some(&id)).await?;
@@ -327,15 +338,17 @@ impl Clients<'_> {
             ("commit", committed)
         } else {
             announce();
-            ("complete", peer.complete(delivery, None).await)
+            ("complete", peer.complete(&deliveries[0], None).await)
         };
-        match &outcome {
-            Ok(()) => {
-                self.saw(event, (held.owner, number, attempt));
-                self.record(|it| it.completed(number, attempt));
+        for (number, attempt) in attempts {
+            match &outcome {
+                Ok(()) => {
+                    self.saw(event, (held.owner, number, attempt));
+                    self.record(|it| it.completed(number, attempt));
+                }
+                Err(failed) if may_be_applied(failed) => {}
+                Err(_) => self.record(|it| it.refused(number, attempt)),
             }
-            Err(failed) if may_be_applied(failed) => {}
-            Err(_) => self.record(|it| it.refused(number, attempt)),
         }
         outcome
     }
