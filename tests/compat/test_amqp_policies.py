@@ -135,6 +135,26 @@ def test_only_the_exchange_of_a_policy_needs_no_permission(node):
         assert "only a policy" in node.run(f"queue alter shop.plain --set label.amqp.declared.{forged}", password_login("shop"), code=1)
 
 
+def test_policies_hosts_and_streams_need_exactly_their_permissions(node):
+    channel, own = node.tenant("ops"), node.api("ops")
+    node.json("topic create ops-log --partitions 1")
+    node.json("acl add --for ops --allow all --queue ops-log")
+    node.json("acl add --for ops --allow describe --topic ops-log")
+    stream = {"durable": True, "arguments": {"x-queue-type": "stream"}}
+    with refused(403, "ops-log"):
+        fresh(channel).queue_declare("ops-log", **stream)
+    node.json("acl add --for ops --allow alter-configs --topic ops-log")
+    channel.queue_declare("ops-log", **stream)
+    channel.queue_delete("ops-log")
+    assert node.json("topic describe ops-log")["name"] == "ops-log"
+
+    calls = [("policies/%2F/ops", policy("^ops$", max_length=1)), ("vhosts/%2F", {"default_queue_type": "classic"})]
+    assert [call(own, "PUT", *it) for it in calls] == [401, 401]
+    node.json("acl add --for ops --allow alter --cluster")
+    assert [call(own, "PUT", *it) for it in calls] == [201, 204]
+    assert call(own, "DELETE", calls[0][0]) == 204
+
+
 def test_restore_has_policies_streams_and_hashes_but_limits_no_other_queue(tmp_path):
     with single_node(tmp_path / "old") as (old, old_address), single_node(tmp_path / "new") as (new, address):
         old.start([1], "off"), new.start([1], "off")

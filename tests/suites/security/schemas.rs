@@ -31,7 +31,7 @@ enum Needs {
 const DESCRIBE: Needs = Needs::Topic(Operation::Describe);
 
 /// The routes in an order in which they all succeed.
-const TABLE: [(&str, Needs); 30] = [
+const TABLE: [(&str, Needs); 32] = [
     ("POST /subjects/{subject}/versions", Needs::Topic(Operation::Write)),
     ("GET /schemas", Needs::Filtered),
     ("GET /schemas/types", Needs::Nothing),
@@ -58,6 +58,8 @@ const TABLE: [(&str, Needs); 30] = [
     ("GET /config", Needs::Cluster(Operation::DescribeConfigs)),
     ("DELETE /config", Needs::Cluster(Operation::AlterConfigs)),
     ("PUT /config/{subject}", Needs::Topic(Operation::AlterConfigs)),
+    ("PUT /config?normalize", Needs::Cluster(Operation::AlterConfigs)),
+    ("PUT /config/{subject}?normalize", Needs::Topic(Operation::AlterConfigs)),
     ("GET /config/{subject}", DESCRIBE),
     ("DELETE /config/{subject}", Needs::Topic(Operation::AlterConfigs)),
     ("DELETE /subjects/{subject}/versions/{version}", Needs::Topic(Operation::Delete)),
@@ -111,6 +113,7 @@ async fn every_route_of_the_registry_needs_its_permission_and_no_other() {
     for (number, (line, needs)) in TABLE.into_iter().enumerate() {
         let body = match line {
             _ if line.starts_with("PUT /mode") => r#"{"mode": "READONLY"}"#,
+            _ if line.ends_with("normalize") => r#"{"normalize": true}"#,
             _ if line.starts_with("PUT") => r#"{"compatibility": "FULL"}"#,
             _ => SCHEMA,
         };
