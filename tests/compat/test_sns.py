@@ -353,7 +353,7 @@ def test_body_filter_neither_drops_valid_json_nor_parses_its_strings(sns, sqs):
 @pytest.mark.parametrize("number", [2**53, 2**63])
 def test_filters_tell_large_neighbors_apart(sns, sqs, number):
     topic, queues = Topic(sns), [Queue(sqs), Queue(sqs)]
-    for queue, test in zip(queues, [{"anything-but": number}, {"numeric": [">", number]}]):
+    for queue, test in zip(queues, [{"anything-but": number}, {"numeric": [">", number]}], strict=True):
         topic.subscribe(queue, **RAW, FilterPolicy=json.dumps({"n": [test]}))
     for it in number, number + 1:
         topic.publish(str(it), MessageAttributes={"n": {"DataType": "Number", "StringValue": str(it)}})

@@ -2,14 +2,12 @@
 
 pub(crate) mod properties;
 
-use std::sync::atomic::Ordering;
-
 use duramen_topology::labels::ID;
 use duramen_topology::names::DEFAULT_HOST;
 use percent_encoding::percent_decode_str;
 
-use crate::client::Client;
 use crate::entity::{path_of, topic_of};
+use crate::node::Node;
 
 /// Where a message goes. A queue is a key at the exchange without a name.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,15 +60,20 @@ pub(crate) fn host(hostname: Option<&str>) -> &str {
     hostname.and_then(|it| it.strip_prefix("vhost:")).unwrap_or(DEFAULT_HOST)
 }
 
-impl Client {
+impl Node {
     /// Returns `None` if the address of a link is the path of an entity.
-    pub(crate) fn rabbit_address(&self, address: &str) -> Option<Address> {
+    pub(crate) fn rabbit_address(
+        &self,
+        address: &str,
+        host: &str,
+        is_service_bus: bool,
+    ) -> Option<Address> {
         let mut parsed = Address::parse(address);
-        if !self.has_sent_token.load(Ordering::Relaxed) {
+        if !is_service_bus {
             parsed = parsed.or_else(|| Address::parse_older(address));
         }
         // Entities are only in the default host.
-        if self.host != DEFAULT_HOST && !address.is_empty() {
+        if host != DEFAULT_HOST && !address.is_empty() {
             let queue = || Address { exchange: String::new(), key: Some(address.to_owned()) };
             return Some(parsed.unwrap_or_else(queue));
         }
@@ -78,8 +81,8 @@ impl Client {
     }
 
     fn is_entity(&self, address: &str) -> bool {
-        let name = self.node.name_of(&path_of(address));
-        let found = self.node.broker.metadata().read(|state| {
+        let name = self.name_of(&path_of(address));
+        let found = self.broker.metadata().read(|state| {
             let is_declared =
                 state.queues().get(&name).is_some_and(|it| it.settings.contains_key(ID));
             state.topic(&topic_of(&name)).is_some() && !is_declared && state.stream(&name).is_none()

@@ -169,7 +169,7 @@ fn policies_are_limited_and_survive_their_encoding() {
         let policy = |number: usize| Policy {
             id: PolicyId { host: "/".into(), role: PolicyRole::User, name: number.to_string() },
             pattern: "a".repeat(pattern_bytes),
-            target: "all".into(),
+            target: crate::ApplyTo::All,
             priority: -1,
             definition: "{}".into(),
         };

@@ -9,6 +9,8 @@ use duramen_env::{Connection, Env};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::time::timeout;
 
+use super::load::Load;
+use super::plan::Plan;
 use super::{SimError, security};
 
 const PORT: u16 = 15_672;
@@ -16,7 +18,10 @@ const PORT: u16 = 15_672;
 /// After this time, both sides give up a call. It may have changed some queues by then.
 const PATIENCE: Duration = Duration::from_secs(4);
 
-pub(super) async fn serve(env: &Env, broker: &Broker) -> io::Result<()> {
+pub(super) async fn serve(plan: &Plan, env: &Env, broker: &Broker) -> io::Result<()> {
+    if !plan.has(Load::Amqp) {
+        return Ok(());
+    }
     let listener = env.net.listen(&format!("0.0.0.0:{PORT}")).await?;
     loop {
         if let Ok((connection, _)) = listener.accept().await {

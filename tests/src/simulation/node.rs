@@ -283,12 +283,6 @@ async fn serve(world: &World, node: &Node, env: &Env) -> Result<(), SimError> {
         .await;
         Ok::<(), std::io::Error>(())
     };
-    let management = async {
-        if !world.plan.has(Load::Amqp) {
-            return Ok(());
-        }
-        super::management::serve(env, &broker).await
-    };
     let is_mixed = world.plan.has(Load::Mixed);
     let catalogs = async {
         // The scenes need times in which nothing changes the metadata, as a catalog does.
@@ -313,7 +307,7 @@ async fn serve(world: &World, node: &Node, env: &Env) -> Result<(), SimError> {
         Box::pin(serving.map(Ok)),
         Box::pin(kafka),
         Box::pin(amqp),
-        Box::pin(management),
+        Box::pin(super::management::serve(&world.plan, env, &broker)),
         Box::pin(super::clouds::serve(&world.plan, env, &broker)),
         Box::pin(catalogs),
         Box::pin(probe),

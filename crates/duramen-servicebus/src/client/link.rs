@@ -1,5 +1,6 @@
 //! A link: its attachment, its credit and its end.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use duramen_broker::Receipt;
@@ -87,11 +88,14 @@ impl Link {
             ),
             Role::Receiver => (source, target, 0),
         };
+        let client = &channel.client;
+        let is_service_bus = client.has_sent_token.load(Ordering::Relaxed);
+        let rabbit_address = |it| client.node.rabbit_address(it, &client.host, is_service_bus);
         Ok(Self {
             channel: Arc::clone(channel),
             handle,
             their_handle: theirs.handle.0,
-            rabbit: ours.as_deref().and_then(|it| channel.client.rabbit_address(it)),
+            rabbit: ours.as_deref().and_then(rabbit_address),
             path: path_of(&ours.unwrap_or_default()),
             their_address,
             answer: Mutex::new(Some(answer)),
