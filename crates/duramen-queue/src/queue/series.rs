@@ -64,6 +64,12 @@ impl Messages {
             .message(failed)
             .filter(|it| self.policy.is_ordered(it) && !self.policy.has_sessions);
         let Some(key) = waiting.and_then(|it| it.key) else { return };
+        let later = self.index.keys.first_of(key, Rank::Leased, failed);
+        let later_series = later.and_then(|it| self.series.get(it));
+        // It had returned ahead, so the later ones are with another worker.
+        if later_series.is_some() && later_series != self.series.get(failed) {
+            return self.return_ahead(failed);
+        }
         while let Some(offset) = self.index.keys.first_of(key, Rank::Leased, failed)
             && let Some(message) = self.message(offset)
         {

@@ -242,3 +242,15 @@ fn missed_heartbeat_does_not_give_a_key_a_second_worker() {
     queue.advance(41_000);
     assert_eq!(queue.series(9), NONE);
 }
+
+#[test]
+fn second_worker_of_a_key_does_not_end_the_leases_of_the_first() {
+    for failure in [retry(""), Outcome::Release] {
+        let mut queue = three_leased("");
+        queue.settle(&[0], Outcome::Resume(ms(0)));
+        assert_eq!(queue.take(9), [0]);
+        queue.settle(&[0], failure);
+        assert_eq!(queue.series(9), [0]);
+        queue.settle(&[0, 1, 2], Outcome::DONE);
+    }
+}

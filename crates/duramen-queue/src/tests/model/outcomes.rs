@@ -254,14 +254,18 @@ impl Model {
             let is_shortened = self.open[&offset].lease().unwrap().is_shortened;
             self.abandon(offset, true);
             self.finish_in_turn();
-            let series =
-                if self.open.contains_key(&offset) { self.series_of(offset) } else { Vec::new() };
-            let (leased, returned): (Vec<_>, Vec<_>) =
-                series.into_iter().partition(|it| self.open[it].is_leased());
-            if is_shortened && !leased.is_empty() && returned.first() == Some(&offset) {
-                self.message(offset).passes = self.open[&offset].state == State::Ready;
-                self.reach("returned ahead");
+            if is_shortened && self.open.contains_key(&offset) {
+                self.return_ahead(offset);
             }
+        }
+    }
+
+    fn return_ahead(&mut self, offset: u64) {
+        let (leased, returned): (Vec<_>, Vec<_>) =
+            self.series_of(offset).into_iter().partition(|it| self.open[it].is_leased());
+        if !leased.is_empty() && returned.first() == Some(&offset) {
+            self.message(offset).passes = self.open[&offset].state == State::Ready;
+            self.reach("returned ahead");
         }
     }
 
@@ -315,10 +319,14 @@ impl Model {
         if !self.open.get(&returned).is_some_and(|it| self.is_in_line(it)) {
             return;
         }
-        for offset in self.series_of(returned) {
-            if offset > returned && self.open[&offset].is_leased() {
-                self.take_back(offset);
-            }
+        let mut later = self.series_of(returned);
+        later.retain(|it| *it > returned && self.open[it].is_leased());
+        let series = later.first().and_then(|it| self.open[it].series);
+        if series.is_some() && series != self.open[&returned].series {
+            return self.return_ahead(returned);
+        }
+        for offset in later {
+            self.take_back(offset);
         }
     }
 
