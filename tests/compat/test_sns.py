@@ -1,9 +1,13 @@
 """Amazon SNS with SQS subscriptions, through boto3."""
 
 import json
+import os
 import re
+import signal
 import subprocess
+import time
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from botocore.exceptions import ClientError
@@ -11,7 +15,7 @@ from conftest import Cluster
 from old_data.nodes import ADMIN, Nodes
 from old_data.tiered_state import TIER
 from protocols.sqs import connect
-from secured import PATIENCE, PROGRAM
+from secured import PATIENCE, PROGRAM, wait_for
 from signing import create_key, kill_leader, run
 from test_existing_topics import metadata_index
 from test_old_data import unpack
@@ -360,13 +364,34 @@ def test_filters_tell_large_neighbors_apart(sns, sqs, number):
     assert [bodies(it.poll()) for it in queues] == [[str(number + 1)]] * 2
 
 
-def test_subscription_of_a_deleted_queue_costs_a_publish_no_change_of_the_metadata(cluster, sns, sqs):
+def test_subscription_of_a_deleted_queue_costs_few_changes_of_the_metadata(cluster, sns, sqs):
     topic, deleted, kept = Topic(sns), Queue(sqs), Queue(sqs)
     for queue in deleted, kept:
         topic.subscribe(queue)
     deleted.delete_queue()
-    before = metadata_index(cluster)
+    before, start = metadata_index(cluster), time.monotonic()
     for _ in range(40):
         topic.publish("tick")
-    assert metadata_index(cluster) - before < 20
+    assert metadata_index(cluster) - before < 5 + 3 * (time.monotonic() - start)
     assert kept.counts() == [40, 0, 0]
+
+
+def test_node_that_has_missed_the_creation_of_a_queue_drops_no_copy(request):
+    cluster = Cluster(3)
+    request.addfinalizer(cluster.stop)
+    sqs, lagging = connect(cluster.nodes[1]["sqs"]), cluster.nodes[3]
+    topic, queue = Topic(connect_sns(lagging)), Queue(sqs)
+    topic.subscribe(queue, **RAW)
+    queue.delete_queue()
+    topic.publish("dropped")
+    with ThreadPoolExecutor() as pool:
+        os.kill(lagging["pid"], signal.SIGSTOP)
+        try:
+            wait_for(lambda: not all(it["alive"] for it in json.loads(run(cluster, "cluster describe --json"))["nodes"]))
+            sqs.create_queue(QueueName=queue.name)
+            publishing = pool.submit(topic.publish, "kept")
+            assert queue.poll(WaitTimeSeconds=1) == []
+        finally:
+            os.kill(lagging["pid"], signal.SIGCONT)
+        publishing.result()
+    assert bodies(queue.take()) == ["kept"]

@@ -1,11 +1,12 @@
 //! The context of an admitted request. The modules of the actions add its methods.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use duramen_broker::{Broker, QueueEdit, Session};
 use duramen_env::Env;
 use duramen_metadata::Settings;
 use duramen_net::Account;
+use tokio::time::Instant;
 
 use crate::attributes::Queue;
 use crate::error::{Code, Failure};
@@ -21,6 +22,8 @@ pub(crate) struct Call {
     pub(crate) region: String,
     /// The header `X-Amzn-Trace-Id`.
     pub(crate) trace: Option<String>,
+    /// When the last publish of SNS began to wait for the newest metadata.
+    pub(crate) refreshed: Arc<Mutex<Option<Instant>>>,
 }
 
 impl Call {

@@ -94,3 +94,7 @@ pub const FILTER_STEPS_MAX: usize = 4_000_000;
 
 /// Queues in which one publish stores its copies at the same time. Each needs a batch in memory.
 pub const PARALLEL_COPIES: usize = 16;
+
+/// For how long a publish trusts fresh metadata that lacks a subscribed queue. `CreateQueue` waits longer
+/// for a node that does not answer.
+pub const MISSING_QUEUE_TRUST: Duration = Duration::from_millis(500);

@@ -52,7 +52,7 @@ impl Call {
                 return Err(Code::QueueNameExists.because("the queue exists with other attributes"));
             }
         }
-        // A publish of SNS skips a subscribed queue that its node does not know.
+        // For a moment, a publish of SNS trusts its node that a subscribed queue is missing.
         self.broker.metadata().spread().await;
         Ok(json!({ "QueueUrl": format::queue_url(&self.base_url, name) }))
     }

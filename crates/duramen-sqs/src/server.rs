@@ -1,7 +1,7 @@
 //! The steps that all requests share: the login, the quota and the choice of the action.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use duramen_broker::{Broker, Session, random_id};
@@ -11,6 +11,7 @@ use duramen_net::http1::{self, Handler, Request, RequestError};
 use http::{HeaderValue, Method, Response};
 use serde_json::Value;
 use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::Instant;
 
 use crate::call::Call;
 use crate::error::{Code, Failure};
@@ -36,7 +37,13 @@ pub fn serve<'a>(
         let (moves, unverified) =
             (MoveTasks::default(), Semaphore::new(limits::UNVERIFIED_BYTES_MAX));
         let incoming = Incoming::new(listener, None, broker.admission("sqs"));
-        let server = Arc::new(Server { env: env.clone(), broker, moves, unverified });
+        let server = Arc::new(Server {
+            env: env.clone(),
+            broker,
+            moves,
+            refreshed: Arc::default(),
+            unverified,
+        });
         http1::serve(&env.tasks, incoming, acceptor, memory, server, shutdown).await;
     })
 }
@@ -45,6 +52,7 @@ struct Server {
     env: Env,
     broker: Arc<Broker>,
     moves: MoveTasks,
+    refreshed: Arc<Mutex<Option<Instant>>>,
     /// Has one permit for each byte that connections without a verified signature may still send.
     unverified: Semaphore,
 }
@@ -69,6 +77,7 @@ impl Handler for Server {
                     session,
                     account: request.account.clone(),
                     base_url: request.base_url(),
+                    refreshed: Arc::clone(&self.refreshed),
                     trace: request
                         .header("x-amzn-trace-id")
                         .filter(|it| !it.is_empty())

@@ -2,9 +2,11 @@
 
 use duramen_broker::labels::sns::SUBSCRIPTION;
 use duramen_broker::{BrokerError, Operation, PlainRecord, Resource, Session, hashed_id};
+use duramen_env::panics::lock;
 use duramen_queue::headers;
 use futures::StreamExt as _;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use super::message::Message;
 use super::query::{Request, SentMessage};
@@ -93,6 +95,7 @@ async fn publish(
     } else {
         selecting()?
     };
+    confirm_missing_queues(call, &selections).await?;
     let deliveries = address(call, selections)?;
 
     // One check of the quota covers all copies, or a repeated publish could always stop at the same queue.
@@ -108,6 +111,22 @@ async fn publish(
         futures::stream::iter(stores).buffer_unordered(limits::PARALLEL_COPIES).collect().await;
     results.into_iter().collect::<Result<(), _>>()?;
     Ok(messages)
+}
+
+/// Reads the newest metadata before a copy is dropped, because another node may have created its queue.
+async fn confirm_missing_queues(call: &Call, selections: &[Selection]) -> Result<(), Failure> {
+    if lock(&call.refreshed).is_some_and(|it| it.elapsed() < limits::MISSING_QUEUE_TRUST) {
+        return Ok(());
+    }
+    for (subscription, _) in selections {
+        if find_queue(call, &subscription.queue)?.is_none() {
+            let began = Instant::now();
+            call.broker.metadata().refresh().await?;
+            *lock(&call.refreshed) = Some(began);
+            break;
+        }
+    }
+    Ok(())
 }
 
 /// Finds the queues, and authorizes all copies before the first one is stored.
