@@ -181,5 +181,5 @@ fn policies_are_limited_and_survive_their_encoding() {
     for change in [set(POLICIES_MAX..POLICIES_MAX + 1, 1), set(0..32, POLICIES_BYTES_MAX / 32)] {
         assert_eq!(full.check(&change, |_| true), Err(TopologyError::TooManyPolicies));
     }
-    assert_eq!(set(7..8, 1).encode(), b"\x06\x01\x01/\x00\x017\x01a\x03all\x01\x02{}");
+    assert_eq!(set(7..8, 1).encode(), b"\x06\x01\x01/\x00\x017\x01a\x00\x01\x02{}");
 }
