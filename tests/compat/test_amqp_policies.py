@@ -96,10 +96,11 @@ def test_new_queues_have_the_default_type_of_their_host(cluster, api, name):
     for queue in "old", "new", "new":
         channel.queue_declare(queue, durable=True)
     channel.queue_declare("temporary", durable=True, auto_delete=True)
-    assert "classic or quorum" in call(api, "PUT", f"vhosts/{name}", {"default_queue_type": "stream"})["reason"]
+    call(api, "POST", f"definitions/{name}", {"queues": [{"name": "exported", "type": "classic"}]})
+    assert f"'{name}' must be classic or quorum" in call(api, "PUT", f"vhosts/{name}", {"default_queue_type": "stream"})["reason"]
     assert call(api, "PUT", f"vhosts/{name}", {"default_queue_type": "classic"}) == 204
     channel.queue_declare("later", durable=True)
-    assert types() == {"old": "classic", "new": "quorum", "temporary": "classic", "later": "classic"}
+    assert types() == {"old": "classic", "exported": "classic", "new": "quorum", "temporary": "classic", "later": "classic"}
 
 
 def test_import_sets_all_policies_or_none(api, name):
@@ -175,4 +176,4 @@ def test_restore_has_policies_streams_and_hashes_but_limits_no_other_queue(tmp_p
         assert call(after, "GET", "definitions/shop") == call(before, "GET", "definitions/shop")
         assert call(after, "GET", "queues/shop/log")["messages"] == 1
         assert [it["vhost"] for it in call(after, "GET", "policies")] == ["shop"]
-        assert call(after, "GET", "vhosts/shop")["default_queue_type"] == "quorum"
+        assert [it.get("default_queue_type") for it in call(after, "GET", "vhosts")] == [None, "quorum"]

@@ -52,7 +52,7 @@ impl Call {
                 Reply::Json(self.host(host)?)
             }
             ("PUT", ["vhosts", host]) => {
-                let kind = self.body::<Object>()?.default_queue_type()?;
+                let kind = self.default_type(&self.body::<Object>()?.named(host))?;
                 let reply = self.create_host(host).await?;
                 self.set_default_type(host, kind).await?;
                 reply
@@ -122,13 +122,17 @@ impl Call {
         Ok(json!({"name": name}))
     }
 
-    /// Below feature level 14, both types behave alike.
+    /// Reads the type that a request gives to a host. Below feature level 14, all types behave alike.
+    pub(super) fn default_type(&self, host: &Object) -> Result<Option<QueueType>, Failure> {
+        if self.node.has_level_fourteen() { host.default_queue_type() } else { Ok(None) }
+    }
+
     pub(super) async fn set_default_type(
         &self,
         host: &str,
         kind: Option<QueueType>,
     ) -> Result<(), Failure> {
-        if kind.is_none() || !self.node.has_level_fourteen() {
+        if kind.is_none() {
             return Ok(());
         }
         let is_preferred = kind == Some(QueueType::Quorum);

@@ -14,6 +14,7 @@ use super::format::{self, Object};
 use super::policies::{Body, of_policy};
 use super::{Answer, Call, Reply};
 use crate::error::{Code, Failure};
+use crate::format::text_value;
 use crate::{arguments, limits};
 
 #[derive(Debug, Default, Deserialize)]
@@ -129,7 +130,7 @@ impl Call {
         let mut hosts = Vec::new();
         if host.is_none() {
             for it in &all.vhosts {
-                hosts.push((&it.name, it.default_queue_type()?));
+                hosts.push((&it.name, self.default_type(it)?));
             }
         }
         for (name, _) in &hosts {
@@ -189,13 +190,22 @@ impl Call {
     }
 
     async fn add(&self, host: Option<&str>, kind: Kind, it: &Object) -> Result<(), Failure> {
-        let client = self.client(host.or(it.vhost.as_deref()).unwrap_or(DEFAULT_HOST)).await?;
+        let host = host.or(it.vhost.as_deref()).unwrap_or(DEFAULT_HOST);
+        let client = self.client(host).await?;
         // RabbitMQ exports server-named queues, and skips them and their bindings in an import.
         match kind {
             Kind::Queue | Kind::Exchange if it.name.starts_with("amq.") => Ok(()),
             Kind::Binding if it.destination.starts_with("amq.gen") => Ok(()),
             Kind::Exchange => client.declare_exchange(&it.to_exchange()?).await,
-            Kind::Queue => client.declare_queue(&it.to_queue()?).await.map(drop),
+            Kind::Queue => {
+                let mut queue = it.to_queue()?;
+                let prefers_quorum =
+                    self.node.broker.exchanges().read(|all| all.prefers_quorum(host))?;
+                if prefers_quorum && it.is_implicitly_classic() {
+                    queue.arguments.insert("x-queue-type".into(), text_value("classic"));
+                }
+                client.declare_queue(&queue).await.map(drop)
+            }
             Kind::Binding => {
                 bind(
                     &client,

@@ -61,8 +61,9 @@ impl Object {
             Some("classic") => Ok(Some(QueueType::Classic)),
             Some("quorum") => Ok(Some(QueueType::Quorum)),
             Some(_) => {
-                Err(Code::PreconditionFailed
-                    .because("default_queue_type must be classic or quorum"))
+                let host = &self.name;
+                let rule = format!("the default_queue_type of '{host}' must be classic or quorum");
+                Err(Code::PreconditionFailed.because(rule))
             }
         }
     }
@@ -75,6 +76,11 @@ impl Object {
             Value::Array(all) if all.is_empty() => Ok(FieldTable::default()),
             _ => Err(Code::PreconditionFailed.because("the arguments must be an object")),
         }
+    }
+
+    /// Whether an exported queue is a classic one without saying so in its arguments.
+    pub(super) fn is_implicitly_classic(&self) -> bool {
+        self.kind == "classic" && self.arguments.get("x-queue-type").is_none()
     }
 
     pub(super) fn to_queue(&self) -> Result<queue::Declare, Failure> {

@@ -226,13 +226,23 @@ fn select_topology(
         let mut changes =
             topology::missing(saved, &queues, &existing.topology, is_finished, progress);
         let hosts = existing.hosts_of_others(&queues);
-        let is_risky = |it: &mut Change| it.policies().iter().any(|id| hosts.contains(&id.host));
+        let is_risky = |it: &mut Change| match it {
+            Change::PreferQuorum { host, .. } => hosts.contains(host),
+            _ => it.policies().iter().any(|id| hosts.contains(&id.host)),
+        };
         let skipped: Vec<Change> = changes.extract_if(.., is_risky).collect();
         for id in skipped.iter().flat_map(Change::policies) {
             let name = &id.name;
             progress.note(&format!(
                 "skipped the AMQP policy {name:?}: its virtual host has other queues"
             ));
+        }
+        for change in &skipped {
+            if let Change::PreferQuorum { host, .. } = change {
+                progress.note(&format!(
+                    "skipped the default_queue_type of the virtual host {host:?}: it has other queues"
+                ));
+            }
         }
         return changes;
     }
