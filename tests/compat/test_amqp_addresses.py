@@ -108,6 +108,8 @@ def test_addresses_need_the_permissions_of_the_older_protocol(request, tmp_path)
         anonymous = guest.attach(None)
         for address in "/queues/jobs", "/exchanges/amq.direct/jobs":
             assert b"amqp:unauthorized-access" in guest.send(anonymous, to(address))
+        for address in "/queues/jobs", "/queues/missing":
+            assert b"amqp:unauthorized-access" in guest.send(guest.attach(address, name=address), BODY)
         with pytest.raises(ConnectionError, match="unauthorized"):
             guest.attach("/queues/jobs", receives=True, name="in")
             guest.expect(TRANSFER)
@@ -168,6 +170,23 @@ def test_older_addresses_reach_their_queue(peer, sender, name):
         assert ACCEPTED in peer.send(peer.attach(address, name=address), BODY)
     assert ACCEPTED in peer.send(peer.attach("/exchange/amq.topic"), described(0x73, NULL, NULL, NULL, text(name)) + BODY)
     assert drain(sender, name) == ["body"] * 5
+
+
+def test_older_address_that_nothing_uses_stays_the_path_of_an_entity(peer, name):
+    for address in f"/queue/{name}", f"/exchange/{name}":
+        assert ACCEPTED in peer.send(peer.attach(address, name=address), BODY)
+        peer.give_credit(peer.attach(address[1:], receives=True, name=address[1:]), 1)
+        assert peer.expect(TRANSFER).endswith(b"body")
+
+
+def test_property_survives_an_annotation_of_the_same_name(peer, sender, name):
+    sender.queue_declare(name)
+    annotations = section(0x72, mapped({"x-kind": text("annotated")}, key=symbol))
+    properties = section(0x74, mapped({"x-kind": text("applied")}))
+    assert ACCEPTED in peer.send(peer.attach(f"/queues/{name}"), annotations + properties + BODY)
+    peer.give_credit(peer.attach(f"/queues/{name}", receives=True, name="in"), 1)
+    transfer = peer.expect(TRANSFER)
+    assert b"annotated" in transfer and b"applied" in transfer
 
 
 def test_receiver_is_a_consumer(cluster, api, sender, name):

@@ -2,8 +2,9 @@
 
 pub(crate) mod properties;
 
+use duramen_metadata::State;
 use duramen_topology::labels::ID;
-use duramen_topology::names::DEFAULT_HOST;
+use duramen_topology::names::{self, DEFAULT_HOST};
 use percent_encoding::percent_decode_str;
 
 use crate::entity::{path_of, topic_of};
@@ -60,6 +61,12 @@ pub(crate) fn host(hostname: Option<&str>) -> &str {
     hostname.and_then(|it| it.strip_prefix("vhost:")).unwrap_or(DEFAULT_HOST)
 }
 
+/// Whether a virtual host has a queue or a stream with this local name.
+pub(crate) fn has_queue(state: &State, host: &str, local: &str) -> bool {
+    let name = names::full(host, local);
+    state.queues().get(&name).is_some() || state.stream(&name).is_some()
+}
+
 impl Node {
     /// Returns `None` if the address of a link is the path of an entity.
     pub(crate) fn rabbit_address(
@@ -69,8 +76,10 @@ impl Node {
         is_service_bus: bool,
     ) -> Option<Address> {
         let mut parsed = Address::parse(address);
-        if !is_service_bus {
-            parsed = parsed.or_else(|| Address::parse_older(address));
+        if parsed.is_none() && !is_service_bus {
+            // Where the first use creates an entity, these are also the paths of new entities.
+            let is_ambiguous = self.creates_entities && host == DEFAULT_HOST;
+            parsed = Address::parse_older(address).filter(|it| !is_ambiguous || self.is_in_use(it));
         }
         // Entities are only in the default host.
         if host != DEFAULT_HOST && !address.is_empty() {
@@ -78,6 +87,20 @@ impl Node {
             return Some(parsed.unwrap_or_else(queue));
         }
         parsed.filter(|_| !self.is_entity(address))
+    }
+
+    /// Whether the default host has this queue, or bindings at this exchange.
+    fn is_in_use(&self, address: &Address) -> bool {
+        let found = match address.queue() {
+            Some(queue) => {
+                self.broker.metadata().read(|state| has_queue(state, DEFAULT_HOST, queue))
+            }
+            None => self.broker.exchanges().read(|all| {
+                let exchange = all.exchange(&names::full(DEFAULT_HOST, &address.exchange));
+                exchange.is_some_and(|it| it.bindings().next().is_some())
+            }),
+        };
+        found.unwrap_or(true)
     }
 
     fn is_entity(&self, address: &str) -> bool {

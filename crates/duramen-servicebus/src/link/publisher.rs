@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use duramen_broker::{Addressed, Publication, Session};
-use duramen_metadata::State;
+use duramen_broker::{Addressed, Operation, Publication, Resource, Session};
+use duramen_metadata::aliases::topic_name;
 use duramen_topology::names;
 use duramen_types::ErrorKind;
 use fe2o3_amqp_types::messaging::{DeliveryState, Released};
@@ -15,7 +15,7 @@ use crate::client::link::Link;
 use crate::error::{Condition, Failure, persist};
 use crate::format::{Budget, as_integer, as_text};
 use crate::message::Message;
-use crate::rabbit::Address;
+use crate::rabbit::{Address, has_queue};
 use crate::work::Work;
 use crate::{limits, memory};
 
@@ -24,27 +24,28 @@ const USUAL_PRIORITY: u8 = 4;
 
 pub(super) async fn publish(mut intake: Intake) -> Result<(), Failure> {
     let link = Arc::clone(&intake.link);
-    link.client().session(&link.path)?;
-    Box::pin(check_target(&link)).await?;
+    let session = link.client().session(&link.path)?;
+    Box::pin(check_target(&link, session)).await?;
     intake.run(|intake, transfers| Box::pin(step(intake, transfers))).await
 }
 
 /// Refuses a link to what does not exist, because a released message names no cause.
-async fn check_target(link: &Link) -> Result<(), Failure> {
+async fn check_target(link: &Link, session: Session) -> Result<(), Failure> {
     let broker = &link.client().node.broker;
     let host = &link.client().host;
-    let queue = link.rabbit.as_ref().and_then(Address::queue);
-    let has_queue = |state: &State, local: &str| {
-        let name = names::full(host, local);
-        state.queues().get(&name).is_some() || state.stream(&name).is_some()
+    // A sender without the permission does not learn which queues exist. Its messages are rejected.
+    let may_send = |queue: &&str| {
+        let topic = topic_name(&names::full(host, queue), 0);
+        session.allows(Operation::Write, Resource::Topic(&topic))
     };
+    let queue = link.rabbit.as_ref().and_then(Address::queue).filter(may_send);
     let missing = || -> Result<Option<String>, Failure> {
         if !broker.exchanges().read(|it| it.has_host(host))? {
             return Ok(Some(format!("no virtual host '{host}'")));
         }
         // The names of direct reply-to are no queues.
         let Some(queue) = queue.filter(|it| !it.starts_with("amq.")) else { return Ok(None) };
-        if broker.metadata().read(|state| has_queue(state, queue))? {
+        if broker.metadata().read(|state| has_queue(state, host, queue))? {
             return Ok(None);
         }
         Ok(Some(format!("no queue '{queue}' in the virtual host '{host}'")))

@@ -1,14 +1,12 @@
 //! Shows a receiver with an address of RabbitMQ what a message has in AMQP 0-9-1.
 
-use std::collections::BTreeSet;
-
 use duramen_queue::Delivery;
 use fe2o3_amqp_types::messaging::Priority;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_amqp::Value;
 use serde_json::Value as Json;
 
-use crate::format::as_text;
+use crate::format::{as_integer, as_text};
 use crate::message::Message;
 use crate::node::Node;
 
@@ -68,18 +66,29 @@ fn add_properties(message: &mut Message, stored: &Json) {
 
 /// A header that starts with `x-` is also an annotation, and only that if it was sent as one, or is a list.
 fn move_annotations(message: &mut Message) {
-    let sent: BTreeSet<_> =
-        message.annotations.keys().filter_map(as_text).map(str::to_owned).collect();
     for (name, value) in std::mem::take(&mut message.application) {
         if !name.starts_with("x-") {
             message.application.insert(name, value);
-        } else if !sent.contains(&name) {
-            message.annotate(&name, value.clone());
-            if !matches!(value, Value::List(_) | Value::Map(_)) {
-                message.application.insert(name, value);
+            continue;
+        }
+        let is_property = match message.annotations.get(&Value::Symbol(name.as_str().into())) {
+            Some(sent) => !is_same(sent, &value),
+            None => {
+                message.annotate(&name, value.clone());
+                !matches!(value, Value::List(_) | Value::Map(_))
             }
+        };
+        if is_property {
+            message.application.insert(name, value);
         }
     }
+}
+
+/// A header does not keep the width of a number, or whether a text was a symbol.
+fn is_same(annotation: &Value, header: &Value) -> bool {
+    let is_same_number = as_integer(header).is_some_and(|it| as_integer(annotation) == Some(it));
+    let is_same_text = as_text(header).is_some_and(|it| as_text(annotation) == Some(it));
+    annotation == header || is_same_number || is_same_text
 }
 
 fn to_value(json: &Json) -> Value {
