@@ -136,7 +136,9 @@ async fn decode(
 /// Returns the properties and annotations that exchanges can compare, and that the record hides.
 fn typed_headers(message: &Message) -> Vec<(String, serde_json::Value)> {
     let annotations = message.annotations.iter().filter_map(|(key, it)| Some((as_text(key)?, it)));
-    let annotations = annotations.filter(|(key, _)| key.starts_with("x-"));
+    // As a header, an annotation would replace the property of the same name.
+    let is_header = |key: &str| key.starts_with("x-") && !message.application.contains_key(key);
+    let annotations = annotations.filter(|(key, _)| is_header(key));
     let properties = message.application.iter().map(|(key, value)| (key.as_str(), value));
     let properties = properties.filter(|(_, value)| as_text(value).is_none());
     let scalar = |value: &Value| match value {
