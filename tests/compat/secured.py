@@ -1,5 +1,6 @@
 """Runs servers and commands as the operator of a secured cluster does."""
 
+import collections
 import http.client
 import json
 import os
@@ -55,14 +56,22 @@ def size(variable):
     return int(os.environ[variable])
 
 
+# The ports of the last clusters.
+GIVEN_PORTS = collections.deque(maxlen=500)
+
+
 def free_ports(count):
     """Returns the first of some free ports. Outgoing connections use higher ones, and most Rust tests lower ones."""
     first = random.choice(PORTS)
+    # A cluster does not listen on its ports before it starts, or while a node is down.
+    if any(port in GIVEN_PORTS for port in range(first, first + count)):
+        return None
     try:
         for port in range(first, first + count):
             socket.create_server((HOST, port)).close()
     except OSError:
         return None
+    GIVEN_PORTS.extend(range(first, first + count))
     return first
 
 
