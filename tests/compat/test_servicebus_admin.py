@@ -123,6 +123,15 @@ def test_forwarded_messages_are_counted(admin, bus):
     assert (counts.active_message_count, counts.scheduled_message_count, counts.total_message_count) == (0, 1, 1)
 
 
+def test_new_forwarding_takes_the_backlog(admin, bus):
+    admin.create_queue("drain")
+    clogged = admin.create_queue("clogged")
+    send(bus, "clogged", "a", "b")
+    admin.update_queue(clogged, forward_to="drain")
+    send(bus, "clogged", "c")
+    assert texts(peek(bus.get_queue_receiver("drain"), 3)) == ["a", "b", "c"]
+
+
 def test_dead_letters_pass_the_rules_and_the_forwarding_of_their_target(admin, bus):
     admin.create_queue("desk")
     admin.create_topic("Faults")

@@ -259,7 +259,7 @@ impl Queues {
         let mut is_complete = true;
         for (id, policy) in new.policies {
             let rules = new.rules.get(&id).map(|it| &**it);
-            let forwards = policy.forward.is_some();
+            let forwarded = policy.forwarded();
             let must_wait = rules.is_some() && !round.has_budget(Phase::Prepare);
             let mut from = round.offsets.end;
             if let Some(ledger) = self.inherited.remove(&id) {
@@ -281,7 +281,7 @@ impl Queues {
             }
             let Some(queue) = self.running.get_mut(&id) else { continue };
             let is_changed = queue.messages.define(policy, first_offset, round.now);
-            let has_routing = queue.messages.ledger.routing.has(rules, forwards);
+            let has_routing = queue.messages.ledger.routing.has(rules, forwarded);
             if !has_routing && must_wait {
                 is_complete = false;
             } else if !has_routing {

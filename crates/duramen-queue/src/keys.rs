@@ -103,6 +103,8 @@ pub const OF_LEVEL_TWELVE: [&str; 2] = [SESSIONS.name(), LEASES.name()];
 
 /// The topic that gets the new messages instead of workers. Needs feature level 14.
 pub const FORWARD: Key<String> = key("forward", "none", "none or the name of a topic");
+/// Whether that topic also gets the messages from before [`FORWARD`]. Needs feature level 14.
+pub const FORWARD_BACKLOG: Key<&str> = key("forward.backlog", "keep", "keep or move");
 
 /// Precedes the name of a rule in the key of its setting. Needs feature level 14.
 pub const RULE: &str = "rule.";

@@ -17,6 +17,7 @@ use crate::filter::{Field, Filter};
 use crate::format::{DeadCause, Message, State, StoredRecord};
 use crate::keys::{self, Key, Overflow};
 use crate::report::Length;
+use crate::routing::Forwarded;
 use crate::{headers, limits, polled_backlog};
 
 /// A setting of a queue.
@@ -51,7 +52,7 @@ pub const NODE_SETTINGS: [Setting; 7] = [
 ];
 
 /// The settings that the dispatcher applies.
-pub const DELIVERY_SETTINGS: [Setting; 22] = [
+pub const DELIVERY_SETTINGS: [Setting; 23] = [
     keys::START.setting,
     keys::LEASE.setting,
     keys::MAX_DELIVERIES.setting,
@@ -74,6 +75,7 @@ pub const DELIVERY_SETTINGS: [Setting; 22] = [
     keys::SESSIONS.setting,
     keys::LEASES.setting,
     keys::FORWARD.setting,
+    keys::FORWARD_BACKLOG.setting,
 ];
 
 /// A number of failures that no message reaches.
@@ -159,6 +161,7 @@ pub struct Policy {
     pub moves_dead_letters: bool,
     /// The topic that gets the messages instead of workers.
     pub forward: Option<String>,
+    forwards_backlog: bool,
 }
 
 impl Policy {
@@ -184,6 +187,8 @@ impl Policy {
             forward: get.value(keys::FORWARD, |text| {
                 (!text.is_empty()).then(|| keys::forward_topic(settings).map(str::to_owned))
             })?,
+            forwards_backlog: get
+                .value(keys::FORWARD_BACKLOG, |text| either(text, "move", "keep"))?,
             start: get.value(keys::START, start)?,
             lease: get.value(keys::LEASE, lease)?,
             failures_max: get.value(keys::MAX_DELIVERIES, failures)?,
@@ -254,6 +259,14 @@ impl Policy {
             return Ok(());
         }
         Err(QueueError::invalid("order", "cannot be changed: create another queue"))
+    }
+
+    pub(crate) const fn forwarded(&self) -> Forwarded {
+        match (&self.forward, self.forwards_backlog) {
+            (None, _) => Forwarded::Nothing,
+            (Some(_), false) => Forwarded::New,
+            (Some(_), true) => Forwarded::All,
+        }
     }
 
     /// Returns the delay after a failure, lengthened by up to a fifth so that retries spread out.

@@ -11,6 +11,14 @@ use crate::limits;
 /// The end of the offsets of a rule that the queue still has.
 const OPEN_END: Offset = Offset::new(u64::MAX);
 
+/// The messages that a queue forwards.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Forwarded {
+    Nothing,
+    New,
+    All,
+}
+
 impl Rule {
     /// Stands for the time after the last rule was removed, in which the queue gets every record.
     const ABSENT: Self = Self { name: String::new(), text: String::new(), has_action: false };
@@ -22,8 +30,12 @@ impl Rule {
 
 impl Routing {
     /// Applies a definition to the records from an offset on.
-    pub(crate) fn define(&mut self, rules: Option<&[Rule]>, forwards: bool, from: Offset) {
-        self.forward_from = forwards.then(|| self.forward_from.unwrap_or(from));
+    pub(crate) fn define(&mut self, rules: Option<&[Rule]>, forwarded: Forwarded, from: Offset) {
+        self.forward_from = match forwarded {
+            Forwarded::Nothing => None,
+            Forwarded::New => self.forward_from.or(Some(from)),
+            Forwarded::All => Some(Offset::ZERO),
+        };
         if rules.is_none() && self.rules_from.is_none() {
             return;
         }
@@ -68,13 +80,18 @@ impl Routing {
     }
 
     /// Whether [`Self::define`] would change nothing. The rules are ordered by name.
-    pub(crate) fn has(&self, rules: Option<&[Rule]>, forwards: bool) -> bool {
+    pub(crate) fn has(&self, rules: Option<&[Rule]>, forwarded: Forwarded) -> bool {
         let current = self.rules.iter().filter(|it| it.1.end == OPEN_END).map(|it| &it.0);
         let has_rules = match self.rules_from {
             Some(_) => current.eq(rules.unwrap_or(&[Rule::ABSENT])),
             None => rules.is_none(),
         };
-        has_rules && self.forward_from.is_some() == forwards
+        let has_forwarding = match forwarded {
+            Forwarded::Nothing => self.forward_from.is_none(),
+            Forwarded::New => self.forward_from.is_some(),
+            Forwarded::All => self.forward_from == Some(Offset::ZERO),
+        };
+        has_rules && has_forwarding
     }
 
     /// Returns the routing after a reset, which replays by the current definition.

@@ -57,7 +57,9 @@ impl Queues {
         let widens_rules = !added.is_empty() || (old.is_some() && rules.is_none());
         let differs =
             |key: &keys::Key<String>| key.text(&before.settings) != key.text(&queue.settings);
+        let moves_backlog = |it: &Queue| keys::FORWARD_BACKLOG.text(&it.settings).trim() == "move";
         if widens_rules
+            || (moves_backlog(queue) && !moves_backlog(before))
             || !edit.topics.is_empty()
             || [keys::FORWARD, keys::FILTER].iter().any(differs)
         {

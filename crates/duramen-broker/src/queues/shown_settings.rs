@@ -21,7 +21,8 @@ pub struct ShownSetting {
 
 /// Whether a setting exists only from feature level 14. Below it, labels have its effect.
 pub(super) fn needs_level_fourteen(key: &str) -> bool {
-    key == keys::FORWARD.name() || NODE_SETTINGS.iter().any(|it| it.name == key)
+    [keys::FORWARD.name(), keys::FORWARD_BACKLOG.name()].contains(&key)
+        || NODE_SETTINGS.iter().any(|it| it.name == key)
 }
 
 impl Queues {

@@ -30,7 +30,7 @@ impl Messages {
         from: Offset,
     ) {
         let mut routing = self.ledger.routing.clone();
-        routing.define(rules, self.policy.forward.is_some(), from);
+        routing.define(rules, self.policy.forwarded(), from);
         let has_actions = routing.has_actions();
         routing.rules.retain(|(_, offsets)| self.needs_rules(offsets, has_actions));
         while let Some(end) = routing.first_end()

@@ -47,6 +47,24 @@ fn earlier_messages_stay_for_workers_until_a_reset() {
 }
 
 #[test]
+fn backlog_is_moved_in_its_order_if_the_queue_says_so() {
+    let mut queue = Harness::new("", &["done", "leased", "a", "b"]);
+    assert_eq!(queue.work(1, Outcome::DONE), [0]);
+    assert_eq!(queue.take(1), [1]);
+    queue.define(FIRST, "forward=out; forward.backlog=move");
+    queue.change_leader();
+    queue.produce(&["new"]);
+    assert_eq!(queue.take(9), NONE);
+    queue.send_all();
+    assert_eq!(queue.out.values(), ["a", "b", "new"]);
+    for _ in 0..10 {
+        queue.advance(60_000);
+        queue.send_all();
+    }
+    assert_eq!(queue.out.values(), ["a", "b", "new", "leased"]);
+}
+
+#[test]
 fn workers_get_messages_during_a_refusal_but_not_during_a_delay() {
     let mut queue = Harness::new("forward=out", &[]);
     queue.log.copies_left.set(Some(0));

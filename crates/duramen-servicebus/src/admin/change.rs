@@ -106,6 +106,10 @@ impl Call<'_> {
             drop(new.take_lifetime(level));
         }
         changes.extend(new.changes_from(&old));
+        if old.get(FORWARD_TO) != new.get(FORWARD_TO) && level >= FeatureLevel::FOURTEEN {
+            let forwards = !new.get(FORWARD_TO).is_empty();
+            changes.push(keys::FORWARD_BACKLOG.change(forwards.then_some("move")));
+        }
         changes.extend(self.forwarding(name, &old, &new).await?);
         self.alter(&found, &changes, true).await?;
         if old.window() != new.window() {

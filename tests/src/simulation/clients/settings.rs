@@ -64,8 +64,8 @@ impl<'a> Clients<'a> {
         let partitions = plan.topic(TASKS).map_or(1, |at| plan.topics[at].partitions);
         let mut settings = Settings::draw(&rng, partitions);
         if plan.level < duramen_types::FeatureLevel::FOURTEEN {
-            settings.initial.remove("forward");
-            settings.changes.retain(|it| it.name != "forward");
+            settings.initial.retain(|name, _| !name.starts_with("forward"));
+            settings.changes.retain(|it| !it.name.starts_with("forward"));
         }
         let history = History {
             settings,

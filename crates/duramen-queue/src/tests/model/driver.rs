@@ -198,7 +198,10 @@ impl Driver {
         let policy = Policy::parse("billing", &rules.explicit()).unwrap();
         let old = self.queue.definitions.policies.insert(FIRST, policy.clone().into());
         self.queue.leader.define(self.queue.definitions.clone());
-        let from = self.model.forward_from.unwrap_or(self.model.log_end());
+        let mut from = self.model.forward_from.unwrap_or(self.model.log_end());
+        if rules.is("forward.backlog", "move") {
+            from = 0;
+        }
         self.model.forward_from = rules.is("forward", "out").then_some(from);
         self.model.rules = rules;
         // It is no change to set what sessions imply.

@@ -34,6 +34,7 @@ pub(super) fn values(setting: &str) -> &'static [&'static str] {
         "sessions" => &["on"],
         "leases" => &["strict"],
         "forward" => &["out"],
+        "forward.backlog" => &["move"],
         _ => panic!("the model needs values and a rule for the setting {setting}"),
     }
 }

@@ -49,6 +49,7 @@ fn choices(name: &str) -> (u64, &'static [&'static str]) {
         "leases" => (50, &["strict", "strict", "lenient"]),
         // These copies have no cause of death.
         "forward" => (20, &[DEAD_TASKS, DEAD_TASKS, "none"]),
+        "forward.backlog" => (50, &["move", "move", "keep"]),
         _ => (0, &[]),
     }
 }
