@@ -146,6 +146,33 @@ def test_dead_letters_pass_the_rules_and_the_forwarding_of_their_target(admin, b
     assert texts(peek(bus.get_queue_receiver("desk"), 2)) == ["urgent", "urgent"]
 
 
+def test_dead_letter_returns_to_the_entity_that_names_itself(admin, bus):
+    admin.update_queue(admin.create_queue("retrying"), forward_dead_lettered_messages_to="retrying")
+    send(bus, "retrying", "again")
+    with bus.get_queue_receiver("retrying") as receiver:
+        receiver.dead_letter_message(receive(receiver)[0], reason="later")
+        assert [(str(it), it.dead_letter_reason) for it in receive(receiver)] == [("again", "later")]
+    admin.delete_queue("retrying")
+
+
+def test_message_that_circles_without_a_receiver_is_kept_as_one_dead_letter(cluster, admin, bus):
+    admin.update_queue(admin.create_queue("circle"), forward_to="circle", forward_dead_lettered_messages_to="circle")
+    send(bus, "circle", "dizzy")
+    wait_for(lambda: "dizzy" in run(cluster, "dlq list circle --json") and admin.get_queue_runtime_properties("circle").active_message_count == 0, "no rest")
+    assert admin.get_queue_runtime_properties("circle").dead_letter_message_count == 1
+    assert int(json.loads(run(cluster, "topic describe circle --json"))["partitions"][0]["end_offset"]) <= 6
+
+
+@pytest.mark.parametrize("field", ["forward_to", "forward_dead_lettered_messages_to"])
+def test_entity_that_would_drop_its_returning_messages_is_refused(admin, name, field):
+    detecting = admin.create_queue(f"{name}-d", requires_duplicate_detection=True)
+    with pytest.raises(HttpResponseError, match="duplicates"):
+        admin.update_queue(detecting, **{field: detecting.name})
+    admin.update_queue(admin.create_queue(name), **{field: name})
+    with pytest.raises(HttpResponseError, match="duplicates"):
+        admin.update_queue(admin.get_queue(name), requires_duplicate_detection=True)
+
+
 def test_target_of_dead_letters_is_deleted_only_after_its_source(admin):
     admin.create_queue("failures")
     admin.create_queue("failing", forward_dead_lettered_messages_to="failures")

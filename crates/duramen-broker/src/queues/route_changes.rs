@@ -12,6 +12,7 @@ use crate::access::serving_node::{ServingNode, shown};
 use crate::error::BrokerError;
 use crate::exchanges::routing::is_delay_queue;
 use crate::labels::is_operator;
+use crate::labels::servicebus::may_circle;
 
 /// The longest name of an exchange, and the longest routing key.
 const NAME_BYTES: usize = 255;
@@ -81,7 +82,7 @@ impl Queues {
             makes_cycle = queue.topics.contains_key(&topic.id);
         }
         // Rules can end a cycle.
-        if makes_cycle && rules.is_none() {
+        if makes_cycle && rules.is_none() && !may_circle(local, queue) {
             return Err(BrokerError::invalid(keys::FORWARD.name(), "the queue reads this topic"));
         }
         Ok(())

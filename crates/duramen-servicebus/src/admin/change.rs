@@ -207,11 +207,14 @@ impl Call<'_> {
             }
             grant.session.authorize(Operation::Write, Resource::Topic(&topic))?;
         }
-        let is_other = name != source && !name.contains('$') && !name.contains(SUBSCRIPTIONS);
-        self.look_up(&name)?.filter(|_| is_other).ok_or_else(|| {
-            Condition::Argument.because(format!(
-                "cannot forward to '{path}': the target must be another existing queue or topic"
-            ))
-        })
+        let may_circle = self.node.broker.metadata().level() >= FeatureLevel::FOURTEEN;
+        let can_receive = !name.contains('$') && !name.contains(SUBSCRIPTIONS);
+        self.look_up(&name)?.filter(|_| can_receive && (name != source || may_circle)).ok_or_else(
+            || {
+                Condition::Argument.because(format!(
+                    "cannot forward to '{path}': the target must be another existing queue or topic"
+                ))
+            },
+        )
     }
 }
