@@ -64,7 +64,8 @@ def test_queue_is_created_updated_and_deleted(admin):
     ("given", "cause"),
     [
         ({"max_message_size_in_kilobytes": 1025}, "MaxMessageSizeInKilobytes"),
-        ({"authorization_rules": [AuthorizationRule(key_name="k")]}, "AuthorizationRules"),
+        ({"authorization_rules": [AuthorizationRule(key_name="k", rights=["Own"])]}, "AuthorizationRules"),
+        ({"authorization_rules": [AuthorizationRule(key_name=str(it)) for it in range(13)]}, "12 rules"),
         ({"user_metadata": "x" * 1025}, "UserMetadata"),
         ({"user_metadata": "x" * 65536}, "65536 bytes"),
         ({"forward_to": "nowhere"}, "nowhere"),
@@ -74,6 +75,18 @@ def test_queue_is_created_updated_and_deleted(admin):
 def test_rejected_property_is_named(admin, given, cause):
     with pytest.raises(HttpResponseError, match=cause):
         admin.create_queue("rejected", **given)
+
+
+@pytest.mark.parametrize("kind", ["queue", "topic"])
+def test_authorization_rules_are_stored_without_their_keys(cluster, admin, name, kind):
+    create, update, get = (getattr(admin, f"{it}_{kind}") for it in ["create", "update", "get"])
+    rule = AuthorizationRule(type="SharedAccessAuthorizationRule", key_name="<k>", rights=["Send", "Listen"], primary_key="s3cret")
+    update(create(name, authorization_rules=[rule]), user_metadata="changed")
+    (stored,) = get(name).authorization_rules
+    assert (stored.key_name, stored.rights, len(stored.primary_key)) == ("<k>", ["Send", "Listen"], 44)
+    assert "s3cret" not in run(cluster, f"{kind} describe {name} --json")
+    update(get(name), authorization_rules=[])
+    assert not get(name).authorization_rules
 
 
 def test_rules_select_and_change_messages(admin, bus):

@@ -3,6 +3,7 @@
 //! A queue, a subscription and the dead letters of each are queues whose names are their paths in
 //! lower case. A subscription reads the topic of its parent, and the others read their own.
 
+mod authorization;
 pub(crate) mod create;
 pub(crate) mod properties;
 pub(crate) mod settings;

@@ -196,3 +196,7 @@ pub(crate) const PARALLEL_COUNTS: usize = 16;
 
 /// The longest time between two extensions of the leases at an address of RabbitMQ.
 pub(crate) const RENEWAL_MAX: Duration = Duration::from_secs(5);
+
+/// The authorization rules of an entity, and the name of one, as in Azure.
+pub(crate) const AUTHORIZATION_RULES_MAX: usize = 12;
+pub(crate) const KEY_NAME_BYTES_MAX: usize = 256;

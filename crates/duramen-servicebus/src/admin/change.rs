@@ -27,7 +27,7 @@ impl Call<'_> {
         };
         let mut new = Properties::read(kind, &description)?;
         new.check()?;
-        new.check_window(self.node.broker.metadata().level())?;
+        new.check_level(self.node.broker.metadata().level())?;
         new.set(UPDATED, &self.now());
         if self.is_update() {
             Box::pin(self.update(&name, new)).await?;

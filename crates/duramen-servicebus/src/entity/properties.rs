@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::path_of;
+use super::{authorization, path_of};
 use crate::error::{Condition, Failure};
 use crate::format::xml::{Element, leaf};
 use crate::limits::{MESSAGE_BYTES_MAX, USER_METADATA_CHARS_MAX};
@@ -20,6 +20,7 @@ pub(crate) const IDLE: &str = "AutoDeleteOnIdle";
 pub(crate) const STATE: &str = "Status";
 pub(crate) const FORWARD_TO: &str = "ForwardTo";
 pub(crate) const FORWARD_DEAD: &str = "ForwardDeadLetteredMessagesTo";
+pub(crate) const AUTHORIZATION: &str = "AuthorizationRules";
 pub(crate) const CREATED: &str = "CreatedAt";
 pub(crate) const UPDATED: &str = "UpdatedAt";
 
@@ -56,6 +57,7 @@ enum Type {
     Status,
     Path,
     Text,
+    Authorization,
     /// The server sets it, and ignores the value in a request.
     Output,
 }
@@ -79,7 +81,7 @@ const TABLE: &[(&str, &[Kind], Type, &str)] = &[
     ("SizeInBytes", TARGETS, Type::Output, "0"),
     ("FilteringMessagesBeforePublishing", &[Kind::Topic], Type::Flag, "false"),
     ("IsAnonymousAccessible", TARGETS, Type::Output, "false"),
-    ("AuthorizationRules", TARGETS, Type::Output, ""),
+    (AUTHORIZATION, TARGETS, Type::Authorization, ""),
     (STATE, ALL, Type::Status, "Active"),
     (FORWARD_TO, SOURCES, Type::Path, ""),
     (CREATED, ALL, Type::Output, NO_TIME),
@@ -98,7 +100,8 @@ const TABLE: &[(&str, &[Kind], Type, &str)] = &[
 
 impl Type {
     /// Returns the normal spelling of a value, or else what was expected.
-    fn normalize(self, given: &str) -> Result<String, String> {
+    fn normalize(self, element: &Element) -> Result<String, String> {
+        let given = element.text.as_str();
         let text = given.trim();
         let one_of = |all: &[&str]| {
             let found = all.iter().find(|it| it.eq_ignore_ascii_case(text));
@@ -122,6 +125,7 @@ impl Type {
             Self::Text if given.chars().count() > USER_METADATA_CHARS_MAX => {
                 Err(format!("at most {USER_METADATA_CHARS_MAX} characters"))
             }
+            Self::Authorization => authorization::read(element),
             Self::Text | Self::Output => Ok(given.to_owned()),
         }
     }
@@ -135,15 +139,13 @@ pub(crate) struct Properties {
 
 impl Properties {
     pub(crate) fn read(kind: Kind, description: &Element) -> Result<Self, Failure> {
-        if description.child("AuthorizationRules").is_some_and(|it| !it.children.is_empty()) {
-            return Err(Condition::NotAllowed.because(
-                "AuthorizationRules are not supported: use Duramen's users and permissions",
-            ));
-        }
         let mut all = Self { kind, values: BTreeMap::new() };
         for (name, form, _) in kind.rows().filter(|it| it.1 != Type::Output) {
-            let Some(text) = description.text_of(name) else { continue };
-            let value = form.normalize(text).map_err(|expected| {
+            let Some(element) = description.child(name) else { continue };
+            if form != Type::Authorization && description.text_of(name).is_none() {
+                continue;
+            }
+            let value = form.normalize(element).map_err(|expected| {
                 Condition::OutOfRange.because(format!("{name} must be {expected}"))
             })?;
             all.set(name, &value);
@@ -181,6 +183,9 @@ impl Properties {
         let elements = self.kind.rows().map(|(name, form, _)| match (form, self.get(name)) {
             (Type::Path | Type::Text, "") => String::new(),
             (Type::Path, path) => leaf(name, &format!("sb://{host}/{path}")),
+            (Type::Authorization, rules) => {
+                format!("<{name}>{}</{name}>", authorization::to_xml(rules))
+            }
             (_, text) => leaf(name, text),
         });
         elements.collect()

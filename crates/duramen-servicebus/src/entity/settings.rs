@@ -9,8 +9,8 @@ use duramen_queue::keys::{self, Bury, Span};
 use duramen_types::FeatureLevel;
 
 use super::properties::{
-    BURIES, DELIVERIES, DETECTS, FORWARD_DEAD, FORWARD_TO, IDLE, Kind, LOCK, PARTITIONED,
-    Properties, SESSION, STATE, TTL, WINDOW,
+    AUTHORIZATION, BURIES, DELIVERIES, DETECTS, FORWARD_DEAD, FORWARD_TO, IDLE, Kind, LOCK,
+    PARTITIONED, Properties, SESSION, STATE, TTL, WINDOW,
 };
 use super::{FORWARD, STATUS, TOPIC_TTL, topic_of};
 use crate::error::{Condition, Failure};
@@ -120,8 +120,13 @@ impl Properties {
         all
     }
 
-    /// A topic would otherwise accept a window that none of its subscriptions can have.
-    pub(crate) fn check_window(&self, level: FeatureLevel) -> Result<(), Failure> {
+    /// Rejects what needs feature level 14.
+    pub(crate) fn check_level(&self, level: FeatureLevel) -> Result<(), Failure> {
+        if !self.get(AUTHORIZATION).is_empty() && level < FeatureLevel::FOURTEEN {
+            let rule = format!("{AUTHORIZATION} need feature level 14");
+            return Err(Condition::NotAllowed.because(rule));
+        }
+        // A topic would otherwise accept a window that none of its subscriptions can have.
         let is_long = self.millis(WINDOW).is_some_and(|it| it > HOUR_MS);
         if self.kind == Kind::Topic
             && self.is_on(DETECTS)
