@@ -11,7 +11,7 @@ from azure.servicebus import ServiceBusClient, ServiceBusMessage
 from azure.servicebus.management import AuthorizationRule, CorrelationRuleFilter, FalseRuleFilter, SqlRuleAction, SqlRuleFilter
 from conftest import Cluster
 from secured import wait_for
-from servicebus_helpers import admin_client, peek, receive, send, subscribe, texts
+from servicebus_helpers import PlainTransport, admin_client, peek, receive, send, subscribe, texts
 from signing import produce, run
 
 
@@ -87,6 +87,13 @@ def test_authorization_rules_are_stored_without_their_keys(cluster, admin, name,
     assert "s3cret" not in run(cluster, f"{kind} describe {name} --json")
     update(get(name), authorization_rules=[])
     assert not get(name).authorization_rules
+
+
+def test_api_of_2017_has_no_message_size(cluster, name):
+    with admin_client(cluster.nodes[1]["servicebus"], api_version="2017-04", transport=PlainTransport(use_env_settings=False)) as old:
+        with pytest.raises(HttpResponseError, match="2021-05"):
+            old.create_queue(name, max_message_size_in_kilobytes=1024)
+        assert old.create_queue(name).max_message_size_in_kilobytes is None
 
 
 def test_rules_select_and_change_messages(admin, bus):

@@ -17,6 +17,7 @@ use http::{Response, StatusCode};
 use percent_encoding::percent_decode_str;
 
 use self::target::Target;
+use crate::entity::properties::Version;
 use crate::error::{Condition, Failure, persist};
 use crate::format::xml;
 use crate::limits::XML_BYTES_MAX;
@@ -111,6 +112,14 @@ impl Call<'_> {
 
     fn is_update(&self) -> bool {
         self.request.header("if-match").is_some()
+    }
+
+    fn version(&self) -> Version {
+        let query = self.request.head.uri.query().unwrap_or_default();
+        if query.split('&').any(|it| it == "api-version=2017-04") {
+            return Version::Of2017;
+        }
+        Version::Current
     }
 
     /// Returns the response to a PUT.

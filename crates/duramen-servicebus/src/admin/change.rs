@@ -9,7 +9,8 @@ use super::describe::Counts;
 use super::find::Found;
 use super::{Call, Reply, rule};
 use crate::entity::properties::{
-    CREATED, FORWARD_DEAD, FORWARD_TO, IDLE, Kind, Properties, SESSION, UPDATED,
+    CREATED, FORWARD_DEAD, FORWARD_TO, IDLE, Kind, MESSAGE_SIZE, Properties, SESSION, UPDATED,
+    Version,
 };
 use crate::entity::settings::{Change, edit};
 use crate::entity::{DEAD_LETTERS, FORWARD, NAME, SUBSCRIPTIONS, create, topic_of};
@@ -25,6 +26,11 @@ impl Call<'_> {
             ("SubscriptionDescription", true) => Kind::Subscription,
             _ => return Err(Condition::Argument.because("the description does not fit the path")),
         };
+        let is_old = self.version() == Version::Of2017;
+        if is_old && !self.is_update() && description.text_of(MESSAGE_SIZE).is_some() {
+            let rule = format!("{MESSAGE_SIZE} needs api-version=2021-05");
+            return Err(Condition::Argument.because(rule));
+        }
         let mut new = Properties::read(kind, &description)?;
         new.check()?;
         new.check_level(self.node.broker.metadata().level())?;

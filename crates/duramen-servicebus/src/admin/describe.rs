@@ -119,7 +119,8 @@ impl Call<'_> {
         let (kind, path, url) = (found.kind(), found.path(), self.request.base_url());
         let title = path.split_once("/Subscriptions/").map_or(path.as_str(), |it| it.1);
         let host = url.split_once("://").unwrap_or_default().1;
-        let content = [found.properties()?.to_xml(host), counts.to_xml(kind)].concat();
+        let content =
+            [found.properties()?.to_xml(host, self.version()), counts.to_xml(kind)].concat();
         Ok(self.entry(&path, title, &kind.element(), &content))
     }
 

@@ -21,6 +21,7 @@ pub(crate) const STATE: &str = "Status";
 pub(crate) const FORWARD_TO: &str = "ForwardTo";
 pub(crate) const FORWARD_DEAD: &str = "ForwardDeadLetteredMessagesTo";
 pub(crate) const AUTHORIZATION: &str = "AuthorizationRules";
+pub(crate) const MESSAGE_SIZE: &str = "MaxMessageSizeInKilobytes";
 pub(crate) const CREATED: &str = "CreatedAt";
 pub(crate) const UPDATED: &str = "UpdatedAt";
 
@@ -46,6 +47,14 @@ impl Kind {
     fn rows(self) -> impl Iterator<Item = (&'static str, Type, &'static str)> {
         TABLE.iter().filter(move |it| it.1.contains(&self)).map(|it| (it.0, it.2, it.3))
     }
+}
+
+/// The `api-version` of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Version {
+    /// It lacks [`MESSAGE_SIZE`].
+    Of2017,
+    Current,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -95,7 +104,7 @@ const TABLE: &[(&str, &[Kind], Type, &str)] = &[
     (FORWARD_DEAD, SOURCES, Type::Path, ""),
     ("EnableSubscriptionPartitioning", &[Kind::Topic], Type::Flag, "false"),
     ("EnableExpress", TARGETS, Type::Flag, "false"),
-    ("MaxMessageSizeInKilobytes", TARGETS, Type::MessageSize, "1024"),
+    (MESSAGE_SIZE, TARGETS, Type::MessageSize, "1024"),
 ];
 
 impl Type {
@@ -179,8 +188,9 @@ impl Properties {
         parse_duration(self.get(name)).filter(|it| *it <= CENTURY_MS).map(i64::unsigned_abs)
     }
 
-    pub(crate) fn to_xml(&self, host: &str) -> String {
+    pub(crate) fn to_xml(&self, host: &str, version: Version) -> String {
         let elements = self.kind.rows().map(|(name, form, _)| match (form, self.get(name)) {
+            (Type::MessageSize, _) if version == Version::Of2017 => String::new(),
             (Type::Path | Type::Text, "") => String::new(),
             (Type::Path, path) => leaf(name, &format!("sb://{host}/{path}")),
             (Type::Authorization, rules) => {
