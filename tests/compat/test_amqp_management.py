@@ -1,8 +1,10 @@
 """Tests RabbitMQ's management API, virtual hosts, and backups of the topology."""
 
 import json
+from contextlib import ExitStack
 
 import pytest
+from conftest import Cluster
 from http_api import Api
 from pika.exceptions import ConnectionClosedByBroker
 from secured import HTTP, wait_for
@@ -110,6 +112,33 @@ def test_health_probes_pass(cluster, api):
     assert [it["running"] for it in call(api, "GET", "nodes")] == [True] * len(cluster.nodes)
 
 
+def test_every_node_lists_and_closes_the_clients_of_all():
+    with ExitStack() as cleanup:
+        cluster = Cluster(3)
+        cleanup.callback(cluster.stop)
+        api = Api(cluster.nodes[1]["http"])
+        call(api, "PUT", "vhosts/seen")
+        call(api, "PUT", "queues/seen/jobs")
+        channels = [sender(address, "seen") for address in addresses(cluster)]
+        for place, channel in enumerate(channels):
+            channel.basic_qos(prefetch_count=place + 1)
+            channel.basic_consume("jobs", print, consumer_tag=f"w{place}")
+        consumers = call(api, "GET", "consumers/seen?sort=consumer_tag")
+        assert [(it["consumer_tag"], it["prefetch_count"], it["queue"]["name"]) for it in consumers] == [(f"w{it}", it + 1, "jobs") for it in range(3)]
+        assert call(api, "GET", "consumers/%2F") == []
+        assert call(api, "GET", "consumers/missing") == 404
+        channels[0].basic_cancel("w0")
+        channels[1].close()
+        channels[0].basic_publish("", "jobs", b"held")
+        last = f"connections/{consumers[2]['channel_details']['connection_name']}"
+        wait_for(lambda: call(api, "GET", f"{last}/channels")[0]["messages_unacknowledged"] == 1, "no delivery")
+        assert [it["consumer_count"] for it in call(api, "GET", "channels?sort=node")] == [0, 1]
+        assert [it["channels"] for it in call(api, "GET", "vhosts/seen/connections?sort=node")] == [1, 0, 1]
+        assert [call(api, it, last) for it in ["DELETE", "DELETE", "GET"]] == [204, 404, 404]
+        with pytest.raises(ConnectionClosedByBroker):
+            channels[2].connection.sleep(30)
+
+
 def test_objects_are_created_and_deleted(api):
     bindings = "bindings/%2F/e/made/q/made"
     assert [call(api, "PUT", f"{it}/%2F/made", {"type": "direct"}) for it in ["exchanges", "queues"] * 2] == [201, 201, 204, 204]
@@ -160,7 +189,8 @@ def test_permissions_for_a_prefix_cover_a_virtual_host(tmp_path):
             call(admin, "POST", "definitions", definitions(host))
         assert {it["vhost"] for kind in ["queues", "exchanges", "bindings"] for it in call(shop, "GET", kind)} == {"shop"}
         assert call(shop, "PUT", "queues/shop/more") == 201
-        denied = ["PUT vhosts/new", "DELETE vhosts/shop", "POST definitions", "GET connections", "GET queues/bank/jobs", "DELETE exchanges/bank/events"]
+        denied = ["PUT vhosts/new", "DELETE vhosts/shop", "POST definitions", "GET queues/bank/jobs", "DELETE exchanges/bank/events"]
+        denied += ["GET connections", "DELETE connections/1-0", "GET channels", "GET vhosts/shop/channels", "GET consumers", "GET consumers/shop"]
         assert [call(shop, *it.split()) for it in denied] == [401] * len(denied)
         with refused(403):
             fresh(node.channel("amq.host.shop")).queue_declare("", exclusive=True)

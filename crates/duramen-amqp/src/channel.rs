@@ -64,6 +64,7 @@ impl Channel {
         mut commands: mpsc::Receiver<Command>,
     ) {
         let deliveries = Arc::new(Deliveries::new(Arc::clone(&client), number));
+        let listed = client.listed_channels.add(Arc::clone(&deliveries));
         let (ended, mut endings) = mpsc::channel(limits::CONSUMERS_MAX);
         let renewing = client
             .node
@@ -91,6 +92,7 @@ impl Channel {
             this.client.fail(failure.clone());
         }
         drop(endings);
+        drop(listed);
         this.stop_consumers().await;
         this.deliveries.requeue_all().await;
         drop(renewing);

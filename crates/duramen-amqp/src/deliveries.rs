@@ -60,7 +60,7 @@ impl Lease {
 #[derive(Debug)]
 pub(crate) struct Deliveries {
     pub(crate) client: Arc<Client>,
-    channel: u16,
+    pub(crate) channel: u16,
     pub(crate) state: watch::Sender<Unacknowledged>,
 }
 
@@ -80,14 +80,19 @@ pub(crate) struct Unacknowledged {
     used_by_all: usize,
     /// The messages from `basic.get`.
     fetched: usize,
-    consumer_prefetch: u16,
-    channel_prefetch: u16,
+    pub(crate) consumer_prefetch: u16,
+    pub(crate) channel_prefetch: u16,
 }
 
 impl Unacknowledged {
     /// Returns how many more messages the channel may hold.
     pub(crate) const fn room(&self) -> usize {
         limits::UNACKNOWLEDGED_MAX.saturating_sub(self.used_by_all + self.fetched)
+    }
+
+    /// Returns the number of messages that the client has not answered.
+    pub(crate) fn unanswered(&self) -> usize {
+        self.unanswered.len() + self.read.len()
     }
 
     pub(crate) const fn has_prefetch(&self) -> bool {

@@ -158,3 +158,6 @@ pub(crate) const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long the acknowledgement of a client that polls waits for its next `basic.get`.
 pub(crate) const NEXT_GET_WAIT: Duration = Duration::from_millis(1);
+
+/// The JSON of one node's connections, channels or consumers in the management API.
+pub(crate) const CLIENT_LIST_BYTES_MAX: usize = 8 << 20;

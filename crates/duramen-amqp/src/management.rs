@@ -2,6 +2,7 @@
 //! virtual host, so it has the checks and permissions of the same AMQP method.
 
 mod bindings;
+pub(crate) mod clients;
 mod cluster;
 mod definitions;
 mod format;
@@ -87,6 +88,10 @@ impl Call {
             }
             ["operator-policies", ref rest @ ..] => {
                 Box::pin(self.policies(method, PolicyRole::Operator, rest)).await
+            }
+            ["connections" | "channels" | "consumers", ..]
+            | ["vhosts", _, "connections" | "channels"] => {
+                Box::pin(self.clients(method, &parts)).await
             }
             _ => Box::pin(self.cluster(method, &parts)).await,
         }

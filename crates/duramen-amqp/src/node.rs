@@ -1,7 +1,7 @@
 //! What all connections of a node share, and how they read and change the metadata.
 
 pub(crate) mod client;
-mod running;
+pub(crate) mod running;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -43,6 +43,8 @@ pub(crate) struct Node {
     pub(crate) expirers: Expirers,
     /// Held while a large file of definitions is decoded and imported.
     pub(crate) large_import: tokio::sync::Mutex<()>,
+    /// Held while the management API lists the clients of the cluster.
+    pub(crate) client_list: tokio::sync::Mutex<()>,
     refreshed_at: Mutex<Option<Instant>>,
 }
 
@@ -56,6 +58,7 @@ impl Node {
             connections: Connections::default(),
             expirers: Expirers::default(),
             large_import: tokio::sync::Mutex::default(),
+            client_list: tokio::sync::Mutex::default(),
             refreshed_at: Mutex::default(),
         })
     }

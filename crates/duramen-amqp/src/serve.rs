@@ -91,6 +91,10 @@ impl AmqpListener for Node {
         Box::pin(management::answer(self, request))
     }
 
+    fn answer_peer(&self, session: &Session, question: &[u8]) -> Bytes {
+        management::clients::answer(self, session, question)
+    }
+
     fn publish(
         self: Arc<Self>,
         session: Session,

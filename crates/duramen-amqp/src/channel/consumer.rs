@@ -25,6 +25,7 @@ use crate::error::{Code, Failure};
 use crate::format::{Content, short};
 use crate::labels::{Declared, topic_name};
 use crate::message::Message;
+use crate::node::running::ConsumerDetails;
 use crate::node::{Node, with_retries};
 use crate::queues::DIRECT_REPLY_TO;
 use crate::{arguments, limits};
@@ -33,8 +34,7 @@ use crate::{arguments, limits};
 #[derive(Debug)]
 pub(crate) struct Consumer {
     id: ConsumerId,
-    /// The local name of its queue.
-    queue: String,
+    details: Arc<ConsumerDetails>,
     stop: watch::Sender<bool>,
     task: TaskHandle<()>,
 }
@@ -100,6 +100,7 @@ impl Channel {
             stopped,
         };
         Box::pin(feed.join(counted.is_alone)).await;
+        let details = self.list_consumer(&consume, &tag, name);
         if !consume.nowait {
             self.send(Basic::ConsumeOk(basic::ConsumeOk { consumer_tag: tag.clone() }));
         }
@@ -120,7 +121,7 @@ impl Channel {
             }
             drop(permit);
         });
-        self.consumers.insert(tag.into(), Consumer { id, queue: name, stop, task });
+        self.consumers.insert(tag.into(), Consumer { id, details, stop, task });
         Ok(())
     }
 
@@ -153,6 +154,7 @@ impl Channel {
         let deliveries = Arc::clone(&self.deliveries);
         let mut feed =
             StreamFeed::open(deliveries, (id, tag.clone()), (name, &topic), reading).await?;
+        let details = self.list_consumer(consume, &tag, consume.queue.to_string());
         if !consume.nowait {
             self.send(Basic::ConsumeOk(basic::ConsumeOk { consumer_tag: tag.clone() }));
         }
@@ -169,9 +171,23 @@ impl Channel {
             }
             drop(permit);
         });
-        self.consumers
-            .insert(tag.into(), Consumer { id, queue: consume.queue.to_string(), stop, task });
+        self.consumers.insert(tag.into(), Consumer { id, details, stop, task });
         Ok(())
+    }
+
+    fn list_consumer(
+        &self,
+        consume: &basic::Consume,
+        tag: &ShortString,
+        queue: String,
+    ) -> Arc<ConsumerDetails> {
+        self.client.listed_consumers.add(ConsumerDetails {
+            channel: self.number,
+            tag: tag.to_string(),
+            queue,
+            needs_ack: !consume.no_ack,
+            is_exclusive: consume.exclusive,
+        })
     }
 
     /// Creates the temporary queue that stands behind `amq.rabbitmq.reply-to`.
@@ -188,7 +204,7 @@ impl Channel {
     /// Stops a consumer. Its unacknowledged messages stay with the channel.
     pub(crate) async fn cancel(&mut self, tag: &str) {
         if let Some(consumer) = self.consumers.remove(tag) {
-            self.reply_queue.take_if(|name| *name == consumer.queue);
+            self.reply_queue.take_if(|name| *name == consumer.details.queue);
             consumer.stop().await;
         }
     }
@@ -203,7 +219,7 @@ impl Channel {
             self.consumers.iter().find(|(_, it)| it.id == ended.id).map(|(tag, _)| short(tag));
         let Some(consumer_tag) = tag else { return Ok(()) };
         if let Some(consumer) = self.consumers.remove(consumer_tag.as_str()) {
-            self.reply_queue.take_if(|name| *name == consumer.queue);
+            self.reply_queue.take_if(|name| *name == consumer.details.queue);
         }
         if self.client.peer.accepts_cancel {
             self.send(Basic::Cancel(basic::Cancel { consumer_tag, nowait: true }));

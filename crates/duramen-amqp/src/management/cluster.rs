@@ -1,6 +1,4 @@
-//! The overview, virtual hosts, and the connections of this node.
-
-use std::sync::Arc;
+//! The overview and the virtual hosts.
 
 use duramen_broker::{Operation, Resource};
 use duramen_topology::Change;
@@ -13,7 +11,6 @@ use super::objects::RATES;
 use super::{Answer, Call, Reply};
 use crate::error::{Code, Failure};
 use crate::labels::QueueType;
-use crate::node::client::Client;
 use crate::node::with_retries;
 
 const CLUSTER_NAME: &str = "duramen";
@@ -58,19 +55,6 @@ impl Call {
                 reply
             }
             ("DELETE", ["vhosts", host]) => self.delete_host(host).await?,
-            ("GET", ["connections"]) => self.list(
-                self.clients(Operation::Describe)?.iter().map(|it| connection(it)).collect(),
-            )?,
-            ("DELETE", ["connections", name]) => {
-                let found = self
-                    .clients(Operation::Alter)?
-                    .into_iter()
-                    .find(|it| connection_name(it) == *name);
-                let client = found
-                    .ok_or_else(|| Code::NotFound.because("this node has no such connection"))?;
-                client.fail(Code::ConnectionForced.because("closed through the management API"));
-                Reply::Done
-            }
             _ => return Err(self.unknown()),
         })
     }
@@ -168,31 +152,4 @@ impl Call {
         }
         client.change(Change::DeleteHost(host.to_owned())).await.map(|()| Reply::Done)
     }
-
-    fn clients(&self, operation: Operation) -> Result<Vec<Arc<Client>>, Failure> {
-        self.request.session.authorize(operation, Resource::Cluster)?;
-        Ok(self
-            .node
-            .connections
-            .clients()
-            .into_iter()
-            .filter(|it| it.failure().is_none())
-            .collect())
-    }
-}
-
-fn connection_name(client: &Client) -> String {
-    format!("{}-{:016x}", client.owner.node, client.owner.connection)
-}
-
-fn connection(client: &Client) -> Value {
-    json!({
-        "name": connection_name(client),
-        "vhost": client.host,
-        "user": client.session().name(),
-        "peer_host": client.peer.address.map(|it| it.ip()),
-        "peer_port": client.peer.address.map(|it| it.port()),
-        "user_provided_name": client.peer.name,
-        "client_properties": {"connection_name": client.peer.name},
-    })
 }

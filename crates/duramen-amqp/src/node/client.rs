@@ -15,6 +15,8 @@ use duramen_topology::names;
 use tokio::sync::{Semaphore, watch};
 
 use super::Node;
+use super::running::{ConsumerDetails, Listed};
+use crate::deliveries::Deliveries;
 use crate::error::Failure;
 use crate::format::short;
 use crate::labels::Holder;
@@ -70,6 +72,8 @@ pub(crate) struct Client {
     blocked: Mutex<usize>,
     /// One permit for each further consumer.
     pub(crate) consumers: Arc<Semaphore>,
+    pub(crate) listed_consumers: Listed<ConsumerDetails>,
+    pub(crate) listed_channels: Listed<Arc<Deliveries>>,
     /// Whether the connection has tried to declare an exclusive queue.
     pub(crate) may_own_queues: AtomicBool,
     pub(crate) phase: watch::Sender<Phase>,
@@ -90,6 +94,8 @@ impl Client {
             peer: agreement.peer,
             blocked: Mutex::default(),
             consumers: Arc::new(Semaphore::new(limits::CONSUMERS_MAX)),
+            listed_consumers: Listed::new(),
+            listed_channels: Listed::new(),
             may_own_queues: AtomicBool::new(false),
             phase: watch::Sender::new(Phase::Open),
             node,

@@ -30,6 +30,40 @@ impl Connections {
     }
 }
 
+/// Lists the channels or the consumers of a connection for as long as they exist.
+#[derive(Debug)]
+pub(crate) struct Listed<T>(Mutex<Vec<Weak<T>>>);
+
+impl<T> Listed<T> {
+    pub(crate) const fn new() -> Self {
+        Self(Mutex::new(Vec::new()))
+    }
+
+    /// Lists an item until the result is dropped.
+    pub(crate) fn add(&self, item: T) -> Arc<T> {
+        let item = Arc::new(item);
+        let mut all = lock(&self.0);
+        all.retain(|it| it.strong_count() > 0);
+        all.push(Arc::downgrade(&item));
+        item
+    }
+
+    pub(crate) fn items(&self) -> Vec<Arc<T>> {
+        lock(&self.0).iter().filter_map(Weak::upgrade).collect()
+    }
+}
+
+/// What the management API shows of a consumer.
+#[derive(Debug)]
+pub(crate) struct ConsumerDetails {
+    pub(crate) channel: u16,
+    pub(crate) tag: String,
+    /// The local name of its queue.
+    pub(crate) queue: String,
+    pub(crate) needs_ack: bool,
+    pub(crate) is_exclusive: bool,
+}
+
 /// The tasks that dead-letter the expired messages of polled queues.
 #[derive(Debug, Default)]
 pub(crate) struct Expirers(pub(crate) Mutex<BTreeMap<QueueId, TaskHandle<()>>>);

@@ -51,6 +51,9 @@ impl Dispatch {
             PeerCall::Grpc(origin, question) => {
                 features.peers.answer_grpc(Caller::from(*origin), question).await
             }
+            PeerCall::Amqp(origin, question) => {
+                Ok(features.peers.answer_amqp(Caller::from(*origin), &question))
+            }
             PeerCall::Relay(origin, question) => {
                 features.peers.answer_relayed(Caller::from(*origin), question).await
             }

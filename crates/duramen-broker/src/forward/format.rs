@@ -55,6 +55,8 @@ pub(crate) enum PeerCall {
     Tier(TopicPartition),
     /// Asks for the called node's share of the rates of some queues. Needs feature level 14.
     Rates(Vec<String>),
+    /// Like `Relay`, for the AMQP listener. Needs feature level 14.
+    Amqp(Box<Origin>, Bytes),
 }
 
 /// A call for a queue in memory. The calling node has authorized it.

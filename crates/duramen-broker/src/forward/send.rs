@@ -148,6 +148,7 @@ pub(crate) async fn send(
         | PeerCall::Object(_)
         | PeerCall::Tier(_)
         | PeerCall::Rates(_)
+        | PeerCall::Amqp(..)
         | PeerCall::CleanOffset(..) => Duration::ZERO,
     };
     match forward(local, node, format::encode(&call), wait).await {

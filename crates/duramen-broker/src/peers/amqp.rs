@@ -1,4 +1,5 @@
-//! Lets the listeners for HTTP and AMQP 1.0 reach the AMQP listener of this node.
+//! Lets the listeners for HTTP and AMQP 1.0 reach the AMQP listener of this node, and lets that
+//! listener ask those of the other nodes.
 
 use std::fmt;
 use std::sync::{Arc, Weak};
@@ -6,11 +7,17 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use duramen_record::PlainRecord;
 use duramen_topology::Binding;
-use duramen_types::ErrorKind;
-use futures::future::BoxFuture;
+use duramen_types::{ErrorKind, FeatureLevel};
+use futures::future::{BoxFuture, try_join_all};
+use tokio::time::timeout;
 
 use super::Peers;
+use crate::access::authorize::Caller;
 use crate::access::session::Session;
+use crate::error::BrokerError;
+use crate::forward::format::{Answer, PeerCall};
+use crate::forward::send::send;
+use crate::limits;
 
 /// A running AMQP listener.
 pub trait AmqpListener: fmt::Debug + Send + Sync {
@@ -22,6 +29,9 @@ pub trait AmqpListener: fmt::Debug + Send + Sync {
 
     /// Answers a request of RabbitMQ's management API with a status and JSON.
     fn manage(self: Arc<Self>, request: ManagementRequest) -> BoxFuture<'static, (u16, Bytes)>;
+
+    /// Answers a question of [`Peers::ask_amqp_listeners`].
+    fn answer_peer(&self, session: &Session, question: &[u8]) -> Bytes;
 
     /// Routes and stores messages in a virtual host. Returns a result for each.
     fn publish(
@@ -97,5 +107,47 @@ impl Peers {
     #[must_use]
     pub fn amqp_listener(&self) -> Option<Arc<dyn AmqpListener>> {
         self.amqp.get()?.upgrade()
+    }
+
+    /// Returns the answers of the AMQP listeners on the other nodes that are up. Below feature level
+    /// 14, there are none.
+    ///
+    /// # Errors
+    /// Returns a [`BrokerError`] if one of these nodes does not answer.
+    pub async fn ask_amqp_listeners(
+        &self,
+        session: &Session,
+        question: Bytes,
+    ) -> Result<Vec<Bytes>, BrokerError> {
+        let local = self.gate.admit_user(session)?;
+        if local.metadata().level() < FeatureLevel::FOURTEEN {
+            return Ok(Vec::new());
+        }
+        let (own, mut others) = self.node_ids(session)?;
+        others.retain(|node| *node != own && local.host.is_node_up(*node));
+        let mut calls = Vec::new();
+        for node in others {
+            calls.push(send(
+                local,
+                node,
+                PeerCall::Amqp(Box::new(session.origin()), question.clone()),
+            ));
+        }
+        let asking = timeout(limits::APPLIED_WAIT, try_join_all(calls));
+        let mut answers = Vec::new();
+        for answer in asking.await.map_err(|_| BrokerError::UnknownOutcome)?? {
+            match answer {
+                Answer::Relayed(bytes) => answers.push(bytes),
+                Answer::Received => {}
+                _ => return Err(BrokerError::UnexpectedAnswer),
+            }
+        }
+        Ok(answers)
+    }
+
+    /// Executes [`PeerCall::Amqp`].
+    pub(crate) fn answer_amqp(&self, caller: Caller, question: &[u8]) -> Answer {
+        let Some(listener) = self.amqp_listener() else { return Answer::Received };
+        Answer::Relayed(listener.answer_peer(&self.gate.session(caller), question))
     }
 }
