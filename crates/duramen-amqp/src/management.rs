@@ -129,8 +129,13 @@ impl Call {
         form_urlencoded::parse(self.request.query.as_bytes()).find(|it| it.0 == name).map(|it| it.1)
     }
 
-    fn flag(&self, name: &str) -> bool {
-        self.parameter(name).is_some_and(|value| value == "true")
+    /// A mistyped `if-empty` must not delete a queue with its messages.
+    fn flag(&self, name: &str) -> Result<bool, Failure> {
+        match self.parameter(name).unwrap_or_default().to_ascii_lowercase().as_str() {
+            "true" => Ok(true),
+            "false" | "" => Ok(false),
+            _ => Err(Code::PreconditionFailed.because(format!("{name} must be true or false"))),
+        }
     }
 
     /// Decodes a body that stands for one AMQP method.

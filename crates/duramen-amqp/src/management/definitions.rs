@@ -167,7 +167,7 @@ impl Call {
     /// Checks the policies of a file, and returns those to set.
     fn imported_policies(&self, all: Vec<(PolicyId, &Value)>) -> Result<Vec<Policy>, Failure> {
         let mut policies = Vec::new();
-        if self.flag("skip_policies") {
+        if self.flag("skip_policies")? {
             return Ok(policies);
         }
         for (id, json) in all {

@@ -32,7 +32,7 @@ impl Call {
             page = Some(Page { number, size, name: self.name_filter()? });
         }
         let sort = self.parameter("sort").map(String::from);
-        Ok(Selection { page, sort, is_reversed: self.flag("sort_reverse") })
+        Ok(Selection { page, sort, is_reversed: self.flag("sort_reverse")? })
     }
 
     fn number(&self, name: &str) -> Result<Option<usize>, Failure> {
@@ -49,7 +49,8 @@ impl Call {
             let most = limits::NAME_PATTERN_BYTES;
             return Err(Code::PreconditionFailed.because(format!("name may have {most} bytes")));
         }
-        let pattern = if self.flag("use_regex") { text.into_owned() } else { regex::escape(&text) };
+        let pattern =
+            if self.flag("use_regex")? { text.into_owned() } else { regex::escape(&text) };
         let mut builder = RegexBuilder::new(&pattern);
         builder.case_insensitive(true).size_limit(limits::NAME_AUTOMATON_BYTES);
         builder.build().map_err(|error| Code::PreconditionFailed.because(format!("name: {error}")))

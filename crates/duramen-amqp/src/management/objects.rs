@@ -132,8 +132,8 @@ impl Call {
             ("DELETE", []) => {
                 let delete = queue::Delete {
                     queue: format::name(name)?,
-                    if_unused: self.flag("if-unused"),
-                    if_empty: self.flag("if-empty"),
+                    if_unused: self.flag("if-unused")?,
+                    if_empty: self.flag("if-empty")?,
                     nowait: false,
                 };
                 client.delete_queue(&delete).await.map(|_| Reply::Done)
@@ -166,7 +166,7 @@ impl Call {
             ("DELETE", []) => {
                 let delete = exchange::Delete {
                     exchange: format::name(name)?,
-                    if_unused: self.flag("if-unused"),
+                    if_unused: self.flag("if-unused")?,
                     nowait: false,
                 };
                 client.delete_exchange(&delete).await.map(|()| Reply::Done)
