@@ -163,7 +163,9 @@ impl Plan {
     pub(super) fn serves_kafka(&self) -> bool {
         let is_probed = self.sickness.is_some() && self.level >= Load::Kafka.level();
         is_probed
-            || [Load::Kafka, Load::Transactions, Load::Mixed].into_iter().any(|it| self.has(it))
+            || [Load::Kafka, Load::Transactions, Load::Clouds, Load::Mixed]
+                .into_iter()
+                .any(|it| self.has(it))
     }
 
     pub(super) fn recorded_topics(&self) -> &[TopicPlan] {

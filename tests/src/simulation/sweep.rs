@@ -26,7 +26,7 @@ const SHOW_EVERY: u64 = 25;
 const SEEDS_FOR_ALL_BRANCHES: u64 = 300;
 
 /// The counters of the checks that only some seeds run.
-const RARE_CHECKS: [&str; 8] = [
+const RARE_CHECKS: [&str; 12] = [
     "diagnoses",
     "leases_after_catalog",
     "restored_groups",
@@ -34,7 +34,11 @@ const RARE_CHECKS: [&str; 8] = [
     "restored_queues",
     "saved_commits",
     "saved_records",
+    "share_resets",
+    "snapshot_seeks",
+    "sns_copies",
     "sqs_moves",
+    "time_seeks",
 ];
 
 /// Options for running many seeds.

@@ -3,10 +3,12 @@
 
 mod azure;
 mod book;
+mod fan_out;
 mod line;
 mod moves;
 mod pubsub;
 mod pubsub_rest;
+mod replays;
 mod sqs;
 
 use std::cell::{Cell, RefCell};
@@ -19,10 +21,12 @@ use tokio::time::sleep;
 
 use self::azure::Azure;
 use self::book::{Book, Promises, group_of, text_of};
+use self::fan_out::FanOut;
 use self::line::Line;
 use self::moves::Moves;
 use self::pubsub::PubSub;
 use self::pubsub_rest::PubSubRest;
+use self::replays::Replays;
 use self::sqs::Sqs;
 use super::drained::drained;
 use super::{RETRY, together};
@@ -123,10 +127,16 @@ pub(super) async fn run(world: &World, client: &Client) {
     join_all(drivers.iter().map(Driver::create)).await;
     let moves = Moves::draw(world);
     join_all(moves.iter().map(Moves::create)).await;
+    let fan_out = FanOut::draw(world);
+    join_all(fan_out.iter().map(FanOut::create)).await;
+    let replays = Replays::draw(world);
+    join_all(replays.iter().map(Replays::create)).await;
     world.begin(Load::Clouds).await;
     let working = together(drivers.iter().map(|driver| driver.run(client)));
     let moving = join_all(moves.iter().map(|it| it.run(client)));
-    futures::future::join(working, moving).await;
+    let publishing = join_all(fan_out.iter().map(|it| it.run(client)));
+    let replaying = join_all(replays.iter().map(|it| it.run(client)));
+    futures::future::join4(working, moving, publishing, replaying).await;
 }
 
 impl Driver<'_> {

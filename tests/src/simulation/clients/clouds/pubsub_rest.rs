@@ -11,12 +11,17 @@ use super::{BATCH, Call, Letter, Line, Outcome, Promises, Received, Service};
 /// Uses a subscription that was created over gRPC.
 pub(super) struct PubSubRest(pub(super) PubSub);
 
-async fn call(line: &Line, resource: &str, verb: &str, request: Value) -> Outcome<Value> {
+pub(super) async fn call(
+    line: &Line,
+    resource: &str,
+    verb: &str,
+    request: Value,
+) -> Outcome<Value> {
     let head = Request::post(format!("/v1/{resource}:{verb}"));
     Ok(serde_json::from_str(line.request(head, request.to_string()).await?.body())?)
 }
 
-fn received(message: &Value) -> Outcome<Received> {
+pub(super) fn received(message: &Value) -> Outcome<Received> {
     let data = STANDARD.decode(message["message"]["data"].as_str().ok_or("no data")?)?;
     let receipt = message["ackId"].as_str().ok_or("no ack id")?;
     Ok(Received { text: String::from_utf8(data)?, receipt: receipt.to_owned() })

@@ -18,10 +18,7 @@ impl Sqs {
     }
 
     async fn call_topic(&self, line: &Line, action: &str, parameters: &str) -> Outcome {
-        let head = Request::post("/").header("content-type", "application/x-www-form-urlencoded");
-        let body =
-            format!("Action={action}&TopicArn=arn:aws:sns:r:0:{}&{parameters}", self.queue());
-        line.request(head, body).await.map(drop)
+        call_topic(line, self.queue(), action, parameters).await.map(drop)
     }
 
     async fn subscribe(&self, line: &Line) -> Outcome {
@@ -52,6 +49,18 @@ pub(super) async fn call(line: &Line, action: &str, request: Value) -> Outcome<V
         .header("content-type", "application/x-amz-json-1.0")
         .header("x-amz-target", format!("AmazonSQS.{action}"));
     Ok(serde_json::from_str(line.request(head, request.to_string()).await?.body())?)
+}
+
+/// Calls SNS, and returns the XML of its answer.
+pub(super) async fn call_topic(
+    line: &Line,
+    topic: &str,
+    action: &str,
+    parameters: &str,
+) -> Outcome<String> {
+    let head = Request::post("/").header("content-type", "application/x-www-form-urlencoded");
+    let body = format!("Action={action}&TopicArn=arn:aws:sns:r:0:{topic}&{parameters}");
+    Ok(line.request(head, body).await?.into_body())
 }
 
 impl Service for Sqs {

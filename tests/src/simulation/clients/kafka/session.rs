@@ -4,9 +4,13 @@ use std::collections::BTreeMap;
 
 use duramen_record::{BatchBuilder, Compression, HeaderRef, ProducerStamp, RecordRef};
 use duramen_types::{ProducerEpoch, ProducerId, Sequence};
+use kafka_protocol::messages::alter_share_group_offsets_request::{
+    AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
+};
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::{
-    EndTxnRequest, FindCoordinatorRequest, InitProducerIdRequest, ProduceRequest,
+    AlterShareGroupOffsetsRequest, EndTxnRequest, FindCoordinatorRequest, InitProducerIdRequest,
+    ProduceRequest,
 };
 use kafka_protocol::protocol::Request;
 
@@ -116,6 +120,23 @@ impl<'a> Session<'a> {
             (self.producer, self.sequence) = ((answer.producer_id.0, answer.producer_epoch), 0);
         }
         Some(())
+    }
+
+    /// Makes a share group read partition 0 of a topic from its start. Returns whether that is certain.
+    pub(in crate::simulation) async fn rewind_share_group(
+        &mut self,
+        group: &str,
+        topic: &str,
+    ) -> bool {
+        self.group = group.to_owned();
+        let topic = AlterShareGroupOffsetsRequestTopic::default()
+            .with_topic_name(text(topic))
+            .with_partitions(vec![AlterShareGroupOffsetsRequestPartition::default()]);
+        let request = AlterShareGroupOffsetsRequest::default()
+            .with_group_id(text(group))
+            .with_topics(vec![topic]);
+        let answer = self.call(To::Group, &request, 0, |it| it.error_code).await;
+        answer.is_some_and(|it| it.responses[0].partitions[0].error_code == 0)
     }
 
     /// Sends a request until it succeeds. Returns `None` after a final error or too many attempts.
