@@ -2,6 +2,7 @@
 
 mod calls;
 mod format;
+mod websocket;
 
 use std::time::Duration;
 
@@ -44,6 +45,8 @@ pub(crate) type Outcome<T = ()> = Result<T, Failed>;
 /// A connection. It panics if the node violates the protocol.
 pub(crate) struct Peer {
     stream: Connection,
+    /// Of a WebSocket: the bytes of its incomplete frame.
+    wrapped: Option<Vec<u8>>,
     unread: Vec<u8>,
     frame_bytes: u32,
     /// The transfer frames that each `flow` allows, and how many of them remain.
@@ -64,10 +67,27 @@ impl Peer {
         Self::open_with(env, address, 64 << 10, 1_000).await
     }
 
+    pub(crate) async fn open_websocket(env: &Env, address: &str) -> Outcome<Self> {
+        let mut this = Self::connect(env, address, 64 << 10, 1_000).await?;
+        this.write(websocket::UPGRADE).await?;
+        let mut head = Vec::new();
+        while !head.ends_with(b"\r\n\r\n") {
+            head.extend(this.read(1).await?);
+        }
+        assert!(head.starts_with(b"HTTP/1.1 101"), "{}", String::from_utf8_lossy(&head));
+        this.wrapped = Some(std::mem::take(&mut this.unread));
+        this.begin().await
+    }
+
     async fn open_with(env: &Env, address: &str, frame_bytes: u32, window: u32) -> Outcome<Self> {
+        Self::connect(env, address, frame_bytes, window).await?.begin().await
+    }
+
+    async fn connect(env: &Env, address: &str, frame_bytes: u32, window: u32) -> Outcome<Self> {
         let connecting = timeout(Duration::from_secs(1), env.net.connect(address));
-        let mut this = Self {
+        Ok(Self {
             stream: connecting.await.ok().and_then(Result::ok).ok_or(Failed::Lost)?,
+            wrapped: None,
             unread: Vec::new(),
             frame_bytes,
             window,
@@ -78,11 +98,14 @@ impl Peer {
             counts: Vec::new(),
             partial: Vec::new(),
             arrived: Vec::new(),
-        };
-        this.write(&format::opening(frame_bytes, window)).await?;
-        assert_eq!(this.read(8).await?, format::HEADER);
-        while !matches!(this.next().await?, Performative::Begin(_)) {}
-        Ok(this)
+        })
+    }
+
+    async fn begin(mut self) -> Outcome<Self> {
+        self.write(&format::opening(self.frame_bytes, self.window)).await?;
+        assert_eq!(self.read(8).await?, format::HEADER);
+        while !matches!(self.next().await?, Performative::Begin(_)) {}
+        Ok(self)
     }
 
     pub(crate) async fn close(&mut self) -> Outcome {
@@ -92,7 +115,8 @@ impl Peer {
     }
 
     async fn write(&mut self, bytes: &[u8]) -> Outcome {
-        self.stream.write_all(bytes).await.map_err(|_| Failed::Lost)
+        let frames = self.wrapped.is_some().then(|| websocket::wrap(bytes));
+        self.stream.write_all(frames.as_deref().unwrap_or(bytes)).await.map_err(|_| Failed::Lost)
     }
 
     async fn put(&mut self, performative: &impl Serialize) -> Outcome {
@@ -101,11 +125,15 @@ impl Peer {
 
     async fn read(&mut self, count: usize) -> Outcome<Vec<u8>> {
         while self.unread.len() < count {
-            self.unread.reserve(4 << 10);
-            match timeout(PATIENCE, self.stream.read_buf(&mut self.unread)).await {
+            let buffer = self.wrapped.as_mut().unwrap_or(&mut self.unread);
+            buffer.reserve(4 << 10);
+            match timeout(PATIENCE, self.stream.read_buf(buffer)).await {
                 Err(_) => return Err(Failed::Silent),
                 Ok(Ok(0) | Err(_)) => return Err(Failed::Lost),
                 Ok(Ok(_)) => {}
+            }
+            if let Some(frames) = &mut self.wrapped {
+                self.unread.extend(websocket::unwrap(frames));
             }
         }
         Ok(self.unread.drain(..count).collect())

@@ -11,7 +11,7 @@ use fe2o3_amqp_types::transaction::{
 use serde_amqp::Value;
 use serde_amqp::primitives::Symbol;
 
-use super::format::{APPLICATION, VALUE, attach, message, section, text};
+use super::format::{ANNOTATIONS, APPLICATION, VALUE, attach, message, section, text};
 use super::{Delivery, Failed, Outcome, Peer};
 
 /// The links for the requests about one session.
@@ -144,6 +144,21 @@ impl Peer {
         self.request(links, "set-session-state", state, transaction).await.map(drop)
     }
 
+    /// Schedules a message in a transaction, for a time in milliseconds since 1970.
+    pub(crate) async fn schedule(
+        &mut self,
+        links: &Management,
+        body: &[u8],
+        due: i64,
+        transaction: &TransactionId,
+    ) -> Outcome {
+        let due = (Symbol::from("x-opt-scheduled-enqueue-time"), Value::Timestamp(due.into()));
+        let bytes = [section(ANNOTATIONS, &BTreeMap::from([due])), message(&links.session, body)];
+        let item = BTreeMap::from([("message", Value::Binary(bytes.concat().into()))]);
+        let body = BTreeMap::from([("messages", Value::List(vec![item.into()]))]);
+        self.call(links, "schedule-message", body, Some(transaction)).await.map(drop)
+    }
+
     async fn request(
         &mut self,
         links: &Management,
@@ -151,9 +166,19 @@ impl Peer {
         state: Value,
         transaction: Option<&TransactionId>,
     ) -> Outcome<Delivery> {
-        let head = BTreeMap::from([("operation", format!("com.microsoft:{operation}"))]);
         let session = Value::from(links.session.as_str());
         let body = BTreeMap::from([("session-id", session), ("session-state", state)]);
+        self.call(links, operation, body, transaction).await
+    }
+
+    async fn call(
+        &mut self,
+        links: &Management,
+        operation: &str,
+        body: BTreeMap<&str, Value>,
+        transaction: Option<&TransactionId>,
+    ) -> Outcome<Delivery> {
+        let head = BTreeMap::from([("operation", format!("com.microsoft:{operation}"))]);
         let request =
             [section(APPLICATION, &Value::from(head)), section(VALUE, &Value::from(body))];
         self.flow(Some((links.replies, 1)), false).await?;

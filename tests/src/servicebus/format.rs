@@ -12,7 +12,7 @@ use serde_amqp::primitives::Symbol;
 
 pub(super) const HEADER: [u8; 8] = *b"AMQP\x00\x01\x00\x00";
 
-const ANNOTATIONS: u8 = 0x72;
+pub(super) const ANNOTATIONS: u8 = 0x72;
 pub(super) const APPLICATION: u8 = 0x74;
 const DATA: u8 = 0x75;
 pub(super) const VALUE: u8 = 0x77;

@@ -25,12 +25,13 @@ const LOCK_LOST: &str = "com.microsoft:session-lock-lost";
 const FINISH_WITHIN: Duration = Duration::from_secs(60);
 
 /// A run fails unless each of these has happened.
-const EVENTS: [&str; 12] = [
+const EVENTS: [&str; 13] = [
     "send",
     "complete",
     "abandon",
     "commit",
     "commit state",
+    "commit schedule",
     "output",
     "renew",
     "set state",
@@ -52,8 +53,15 @@ struct Held {
     owner: Owner,
     receiver: u32,
     management: Management,
-    /// The coordinator and the sender of outputs, if the session uses transactions.
-    forwarding: Option<(u32, u32)>,
+    /// `None` unless the session uses transactions.
+    forwarding: Option<Forwarding>,
+}
+
+/// The links of transactions.
+struct Forwarding {
+    coordinator: u32,
+    outputs: u32,
+    schedule: Management,
 }
 
 pub(super) async fn run(world: &World, client: &Client) {
@@ -141,7 +149,7 @@ impl Clients<'_> {
         while !self.world.is_violated() {
             let node = Plan::node_name(1 + self.env.random.below(self.world.plan.nodes));
             let address = format!("{node}:5672");
-            let attempt = async { task(&mut Peer::open(&self.env, &address).await?).await };
+            let attempt = async { task(&mut self.open(&address).await?).await };
             let Err(failed) = Box::pin(attempt).await else { return };
             self.world.note(format_args!("a connection to {node} ended: {failed:?}"));
             if failed.is(LOCK_LOST) {
@@ -149,6 +157,13 @@ impl Clients<'_> {
             }
             sleep(RETRY).await;
         }
+    }
+
+    async fn open(&self, address: &str) -> Outcome<Peer> {
+        if self.one_in(4) {
+            return Peer::open_websocket(&self.env, address).await;
+        }
+        Peer::open(&self.env, address).await
     }
 
     async fn end_load(&self) {
@@ -202,7 +217,11 @@ impl Clients<'_> {
         let name = session.to_string();
         let management = peer.management(JOBS, &name).await?;
         let forwarding = if has_transactions(session) {
-            Some((peer.coordinator().await?, peer.sender(RESULTS).await?))
+            Some(Forwarding {
+                coordinator: peer.coordinator().await?,
+                outputs: peer.sender(RESULTS).await?,
+                schedule: peer.management(RESULTS, "output").await?,
+            })
         } else {
             None
         };
@@ -319,18 +338,26 @@ impl Clients<'_> {
                 self.record(|it| it.completing(held.owner, number, attempt));
             }
         };
-        let (event, outcome) = if let Some((coordinator, outputs)) = held.forwarding {
-            let id = peer.declare(coordinator).await?;
+        let (event, outcome) = if let Some(links) = &held.forwarding {
+            let id = peer.declare(links.coordinator).await?;
+            let due = self.one_in(2).then(|| self.env.clock.now().as_millis() + 2_000);
             for (delivery, (_, attempt)) in deliveries.iter().zip(&attempts) {
                 peer.complete(delivery, Some(&id)).await?;
-                peer.send(outputs, "output", &attempt.to_be_bytes(), Some(&id)).await?;
+                let body = attempt.to_be_bytes();
+                match due {
+                    Some(due) => peer.schedule(&links.schedule, &body, due, &id).await?,
+                    None => peer.send(links.outputs, "output", &body, Some(&id)).await?,
+                }
             }
             let state = self.one_in(2).then(|| self.record(|it| it.writing(held.owner)));
             if let Some(state) = state {
                 peer.set_state(&held.management, &state.to_be_bytes(), Some(&id)).await?;
             }
             announce();
-            let committed = peer.commit(coordinator, id).await;
+            let committed = peer.commit(links.coordinator, id).await;
+            if let (Some(due), Ok(())) = (due, &committed) {
+                self.saw("commit schedule", due);
+            }
             if let (Some(state), Ok(())) = (state, &committed) {
                 self.record(|it| it.written(held.owner, state));
                 self.saw("commit state", (held.owner, state));
