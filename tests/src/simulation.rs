@@ -28,6 +28,7 @@ mod outcome;
 mod plan;
 mod progress;
 mod reading;
+mod registry;
 mod rng;
 mod second_life;
 mod security;

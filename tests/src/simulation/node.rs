@@ -308,6 +308,7 @@ async fn serve(world: &World, node: &Node, env: &Env) -> Result<(), SimError> {
         Box::pin(kafka),
         Box::pin(amqp),
         Box::pin(super::management::serve(&world.plan, env, &broker)),
+        Box::pin(super::registry::serve(&world.plan, env, &broker)),
         Box::pin(super::clouds::serve(&world.plan, env, &broker)),
         Box::pin(catalogs),
         Box::pin(probe),

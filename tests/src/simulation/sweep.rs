@@ -26,7 +26,7 @@ const SHOW_EVERY: u64 = 25;
 const SEEDS_FOR_ALL_BRANCHES: u64 = 300;
 
 /// The counters of the checks that only some seeds run.
-const RARE_CHECKS: [&str; 12] = [
+const RARE_CHECKS: [&str; 13] = [
     "diagnoses",
     "leases_after_catalog",
     "restored_groups",
@@ -34,6 +34,7 @@ const RARE_CHECKS: [&str; 12] = [
     "restored_queues",
     "saved_commits",
     "saved_records",
+    "schema_forms",
     "share_resets",
     "snapshot_seeks",
     "sns_copies",

@@ -5,6 +5,7 @@
 pub(super) mod committed;
 mod consumer;
 mod member;
+mod schemas;
 pub(super) mod session;
 pub(super) mod transactions;
 
@@ -45,7 +46,7 @@ pub(super) async fn run(world: Rc<World>) {
     world.reached(Phase::Faults).await;
     let members = futures::future::join_all((0..3).map(|number| member::run(&world, number)));
     let (producer, consumer) = (Box::pin(run_producer(&world)), Box::pin(consumer::run(&world)));
-    futures::future::join3(producer, consumer, members).await;
+    futures::future::join4(producer, consumer, members, Box::pin(schemas::run(&world))).await;
     world.producing.set(world.producing.get() - 1);
 }
 
