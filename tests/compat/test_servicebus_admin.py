@@ -178,9 +178,14 @@ def test_dead_letter_returns_to_the_entity_that_names_itself(admin, bus):
 def test_message_that_circles_without_a_receiver_is_kept_as_one_dead_letter(cluster, admin, bus):
     admin.update_queue(admin.create_queue("circle"), forward_to="circle", forward_dead_lettered_messages_to="circle")
     send(bus, "circle", "dizzy")
-    wait_for(lambda: "dizzy" in run(cluster, "dlq list circle --json") and admin.get_queue_runtime_properties("circle").active_message_count == 0, "no rest")
-    assert admin.get_queue_runtime_properties("circle").dead_letter_message_count == 1
-    assert int(json.loads(run(cluster, "topic describe circle --json"))["partitions"][0]["end_offset"]) <= 6
+
+    def offsets():
+        return [it["offset"] for it in map(json.loads, run(cluster, "dlq list circle --json").splitlines())]
+
+    # The record 0 is followed by four hops, and by one copy of a dead letter.
+    wait_for(lambda: offsets() == [5], "no rest")
+    counts = admin.get_queue_runtime_properties("circle")
+    assert (counts.active_message_count, counts.dead_letter_message_count) == (0, 1)
 
 
 @pytest.mark.parametrize("field", ["forward_to", "forward_dead_lettered_messages_to"])

@@ -4,13 +4,14 @@ use bytes::Bytes;
 use duramen_broker::{Operation, Resource};
 use duramen_metadata::Settings;
 use duramen_net::Account;
+use duramen_queue::keys;
 use futures::future::join_all;
 use http::Response;
 
 use super::find::Found;
 use super::target::Page;
 use super::{Call, Reply, atom};
-use crate::entity::properties::{Kind, NO_TIME};
+use crate::entity::properties::{FORWARD_DEAD, Kind, NO_TIME};
 use crate::entity::{DEAD_LETTERS, SUBSCRIPTIONS};
 use crate::error::{Condition, Failure, persist};
 use crate::format::xml::leaf;
@@ -131,7 +132,11 @@ impl Call<'_> {
             let dead_letters = format!("{}{DEAD_LETTERS}", queue.name);
             if self.look_up(&dead_letters)?.is_some() {
                 let dead = self.survey(&dead_letters).await?;
-                counts.dead = dead.active + dead.scheduled;
+                // Dead letters that end a circle stay in the queue. Others there are on their way.
+                if found.properties()?.get(FORWARD_DEAD).is_empty() || !is_moved(&queue.settings) {
+                    counts.dead = 0;
+                }
+                counts.dead += dead.active + dead.scheduled;
             }
             // Azure counts scheduled messages at the topic.
             if found.kind() == Kind::Subscription {
@@ -174,4 +179,9 @@ impl Call<'_> {
         }
         Ok(counts)
     }
+}
+
+/// Whether a dead letter leaves its queue when it is copied.
+fn is_moved(queue: &Settings) -> bool {
+    keys::DEAD_RETENTION.text(queue) == keys::UNTIL_COPIED
 }
