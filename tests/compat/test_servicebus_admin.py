@@ -184,8 +184,11 @@ def test_message_that_circles_without_a_receiver_is_kept_as_one_dead_letter(clus
 
     # The record 0 is followed by four hops, and by one copy of a dead letter.
     wait_for(lambda: offsets() == [5], "no rest")
+    with pytest.raises(AssertionError, match="reads this topic"):
+        run(cluster, "queue alter circle --reset label.servicebus.name")
+    admin.update_queue(admin.get_queue("circle"), forward_to=None, forward_dead_lettered_messages_to=None)
     counts = admin.get_queue_runtime_properties("circle")
-    assert (counts.active_message_count, counts.dead_letter_message_count) == (0, 1)
+    assert (counts.active_message_count, counts.transfer_dead_letter_message_count, counts.total_message_count) == (0, 1, 1)
 
 
 @pytest.mark.parametrize("field", ["forward_to", "forward_dead_lettered_messages_to"])
@@ -196,6 +199,23 @@ def test_entity_that_would_drop_its_returning_messages_is_refused(admin, name, f
     admin.update_queue(admin.create_queue(name), **{field: name})
     with pytest.raises(HttpResponseError, match="duplicates"):
         admin.update_queue(admin.get_queue(name), requires_duplicate_detection=True)
+
+
+@pytest.mark.parametrize("field", ["forward_to", "forward_dead_lettered_messages_to"])
+def test_subscription_that_returns_to_its_topic_refuses_its_window_for_all(cluster, admin, name, field):
+    topic = admin.create_topic(name)
+    admin.create_subscription(name, "a")
+    admin.create_subscription(name, "z", **{field: name})
+    with pytest.raises(HttpResponseError, match="Subscriptions/z.*duplicates"):
+        admin.update_topic(topic, requires_duplicate_detection=True)
+    settings = json.loads(run(cluster, f"queue describe {name}/subscriptions/a --json"))["settings"]
+    assert [it["value"] for it in settings if it["name"] == "dedup.window"] == ["off"]
+
+
+def test_subscription_cannot_have_both_actions_and_returning_dead_letters(admin, name):
+    admin.create_topic(name)
+    with pytest.raises(HttpResponseError, match="actions"):
+        subscribe(admin, name, "s", "1 = 1", "SET n = 1", forward_dead_lettered_messages_to=name)
 
 
 def test_target_of_dead_letters_is_deleted_only_after_its_source(admin):

@@ -15,6 +15,7 @@ mod commit;
 mod consumers;
 mod copies;
 mod courier;
+mod cycles;
 mod delays;
 mod format;
 mod history;

@@ -11,7 +11,7 @@ pub use duramen_metadata::aliases::{
 };
 use duramen_metadata::{DEAD_TOPIC, Queue, QueueChange, Settings, State, Topic, dead_topic};
 use duramen_queue::keys;
-use duramen_types::{FeatureLevel, label};
+use duramen_types::label;
 use serde_json::Value;
 
 use super::{CREATED_FOR, changed, is_operator, is_restore, is_topic_of, topic_name};
@@ -143,34 +143,6 @@ pub(crate) fn authorize_diversion(
         return Ok(());
     }
     local.guard.authorize_quietly(caller, Operation::AlterConfigs, Resource::Topic(&topic.name))
-}
-
-/// Whether a queue may send its messages or its dead letters to a topic that it reads, as Azure's
-/// entities may. The limit of hops ends such a circle.
-pub(crate) fn may_circle(local: &ServingNode, queue: &Queue) -> bool {
-    queue.settings.contains_key(keys::SERVICE_BUS_NAME)
-        && local.metadata().level() >= FeatureLevel::FOURTEEN
-}
-
-/// Rejects a change after which a queue would drop its own messages as duplicates when they return.
-pub(crate) fn check_window_of_circle(
-    local: &ServingNode,
-    before: &Queue,
-    after: &Queue,
-) -> Result<(), BrokerError> {
-    let state = local.metadata().state();
-    let drops_returns = |queue: &Queue| {
-        let is_read = |name| state.topic(name).is_some_and(|it| queue.topics.contains_key(&it.id));
-        let has_rules = queue.settings.keys().any(|key| key.starts_with(RULE));
-        let forwards_back = !has_rules && keys::forward_topic(&queue.settings).is_some_and(is_read);
-        keys::DEDUP_WINDOW.text(&queue.settings).trim() != "off"
-            && (forwards_back || keys::DEAD_LETTERS.topic(&queue.settings).is_some_and(is_read))
-    };
-    if may_circle(local, after) && drops_returns(after) && !drops_returns(before) {
-        let rule = "an entity that forwards messages or dead letters to itself would drop them as duplicates";
-        return Err(BrokerError::invalid(keys::DEDUP_WINDOW.name(), rule));
-    }
-    Ok(())
 }
 
 /// Rejects a new status that would have no effect.

@@ -409,16 +409,8 @@ impl Queues {
         }
         let is_affected =
             edit.set.contains_key(keys::DEAD_LETTERS.name()) || !edit.topics.is_empty();
-        labels::servicebus::check_window_of_circle(local, before, queue)?;
         if let Some(name) = policy.dead_letter_topic.as_ref().filter(|_| is_affected) {
-            let topic = self.gate.open_topic(caller, Operation::Write, name).await?;
-            if queue.topics.contains_key(&topic.id) && !labels::servicebus::may_circle(local, queue)
-            {
-                return Err(BrokerError::invalid(
-                    keys::DEAD_LETTERS.name(),
-                    "the queue reads this topic",
-                ));
-            }
+            self.gate.open_topic(caller, Operation::Write, name).await?;
         }
         Ok(policy)
     }

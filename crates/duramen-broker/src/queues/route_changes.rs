@@ -6,13 +6,13 @@ use duramen_metadata::{DeadExchange, Queue};
 use duramen_queue::{Rule, keys};
 use duramen_topology::names;
 
+use super::cycles::{Reader, check_cycles};
 use super::{QueueEdit, Queues, owners};
 use crate::access::authorize::{Caller, Operation};
 use crate::access::serving_node::{ServingNode, shown};
 use crate::error::BrokerError;
 use crate::exchanges::routing::is_delay_queue;
 use crate::labels::is_operator;
-use crate::labels::servicebus::may_circle;
 
 /// The longest name of an exchange, and the longest routing key.
 const NAME_BYTES: usize = 255;
@@ -75,17 +75,14 @@ impl Queues {
         }
         self.check_exchange_exists(queue, edit)?;
         self.check_rules(&added, rules.as_deref().unwrap_or_default())?;
-        let Some(topic) = keys::forward_topic(&queue.settings) else { return Ok(()) };
-        let mut makes_cycle = edit.topics.iter().any(|(name, weight)| name == topic && *weight > 0);
-        if edit.set.contains_key(keys::FORWARD.name()) {
-            let topic = self.gate.open_topic(caller, Operation::Write, topic).await?;
-            makes_cycle = queue.topics.contains_key(&topic.id);
+        if let Some(topic) = keys::forward_topic(&queue.settings)
+            && edit.set.contains_key(keys::FORWARD.name())
+        {
+            self.gate.open_topic(caller, Operation::Write, topic).await?;
         }
-        // Rules can end a cycle.
-        if makes_cycle && rules.is_none() && !may_circle(local, queue) {
-            return Err(BrokerError::invalid(keys::FORWARD.name(), "the queue reads this topic"));
-        }
-        Ok(())
+        let before = Reader { queue: before, rules: old.as_deref() };
+        let after = Reader { queue, rules: rules.as_deref() };
+        check_cycles(&local.metadata().state(), &before, &after, edit)
     }
 
     /// A mistyped name would drop the dead letters that the queue has.

@@ -119,8 +119,16 @@ impl Call<'_> {
         changes.extend(self.forwarding(name, &old, &new).await?);
         self.alter(&found, &changes, true).await?;
         if old.window() != new.window() {
-            for queue in self.subscriptions(name)? {
-                self.alter(&Found::Queue(queue), &[new.window()], false).await?;
+            let all: Vec<Found> = self.subscriptions(name)?.into_iter().map(Found::Queue).collect();
+            // The refusal of one must not leave the others changed.
+            for it in &all {
+                let tried = self.alter(it, &[new.window()], true).await;
+                tried.map_err(|failure| {
+                    failure.condition.because(format!("'{}': {}", it.path(), failure.text))
+                })?;
+            }
+            for it in &all {
+                self.alter(it, &[new.window()], false).await?;
             }
         }
         let dead_letters = self.look_up(&format!("{name}{DEAD_LETTERS}"))?;
@@ -213,12 +221,15 @@ impl Call<'_> {
             }
             grant.session.authorize(Operation::Write, Resource::Topic(&topic))?;
         }
-        let may_circle = self.node.broker.metadata().level() >= FeatureLevel::FOURTEEN;
+        if name == source && self.node.broker.metadata().level() < FeatureLevel::FOURTEEN {
+            let rule = "below feature level 14, the target must be another entity";
+            return Err(Condition::Argument.because(format!("cannot forward to '{path}': {rule}")));
+        }
         let can_receive = !name.contains('$') && !name.contains(SUBSCRIPTIONS);
-        self.look_up(&name)?.filter(|_| can_receive && (name != source || may_circle)).ok_or_else(
+        self.look_up(&name)?.filter(|_| can_receive).ok_or_else(
             || {
                 Condition::Argument.because(format!(
-                    "cannot forward to '{path}': the target must be another existing queue or topic"
+                    "cannot forward to '{path}': the target must be a queue or a topic that already exists"
                 ))
             },
         )

@@ -11,7 +11,7 @@ use http::Response;
 use super::find::Found;
 use super::target::Page;
 use super::{Call, Reply, atom};
-use crate::entity::properties::{FORWARD_DEAD, Kind, NO_TIME};
+use crate::entity::properties::{Kind, NO_TIME};
 use crate::entity::{DEAD_LETTERS, SUBSCRIPTIONS};
 use crate::error::{Condition, Failure, persist};
 use crate::format::xml::leaf;
@@ -26,6 +26,7 @@ pub(super) struct Counts {
     active: u64,
     scheduled: u64,
     dead: u64,
+    transfer_dead: u64,
     subscriptions: u64,
     sql_filters: u64,
     correlation_filters: u64,
@@ -39,14 +40,17 @@ impl Counts {
         };
         let total = match kind {
             Kind::Topic => number("SubscriptionCount", self.subscriptions),
-            _ => number("MessageCount", self.active + self.scheduled + self.dead),
+            _ => number(
+                "MessageCount",
+                self.active + self.scheduled + self.dead + self.transfer_dead,
+            ),
         };
         let details = [
             ("Active", self.active),
             ("DeadLetter", self.dead),
             ("Scheduled", self.scheduled),
             ("Transfer", 0),
-            ("TransferDeadLetter", 0),
+            ("TransferDeadLetter", self.transfer_dead),
         ];
         let details = details
             .map(|(name, count)| number(&format!("d2p1:{name}MessageCount"), count))
@@ -132,11 +136,11 @@ impl Call<'_> {
             let dead_letters = format!("{}{DEAD_LETTERS}", queue.name);
             if self.look_up(&dead_letters)?.is_some() {
                 let dead = self.survey(&dead_letters).await?;
-                // Dead letters that end a circle stay in the queue. Others there are on their way.
-                if found.properties()?.get(FORWARD_DEAD).is_empty() || !is_moved(&queue.settings) {
-                    counts.dead = 0;
+                // If dead letters leave with their copies, those that stay could not be passed on.
+                if keys::DEAD_RETENTION.text(&queue.settings) == keys::UNTIL_COPIED {
+                    counts.transfer_dead = counts.dead;
                 }
-                counts.dead += dead.active + dead.scheduled;
+                counts.dead = dead.active + dead.scheduled;
             }
             // Azure counts scheduled messages at the topic.
             if found.kind() == Kind::Subscription {
@@ -179,9 +183,4 @@ impl Call<'_> {
         }
         Ok(counts)
     }
-}
-
-/// Whether a dead letter leaves its queue when it is copied.
-fn is_moved(queue: &Settings) -> bool {
-    keys::DEAD_RETENTION.text(queue) == keys::UNTIL_COPIED
 }

@@ -120,7 +120,7 @@ impl Properties {
         all
     }
 
-    /// Rejects what needs feature level 14.
+    /// Below feature level 14, rejects the properties that need it.
     pub(crate) fn check_level(&self, level: FeatureLevel) -> Result<(), Failure> {
         if !self.get(AUTHORIZATION).is_empty() && level < FeatureLevel::FOURTEEN {
             let rule = format!("{AUTHORIZATION} need feature level 14");
