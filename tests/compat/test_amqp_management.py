@@ -1,7 +1,10 @@
 """Tests RabbitMQ's management API, virtual hosts, and backups of the topology."""
 
 import json
+import os
+import signal
 from contextlib import ExitStack
+from urllib.parse import quote
 
 import pytest
 from conftest import Cluster
@@ -134,7 +137,12 @@ def test_every_node_lists_and_closes_the_clients_of_all():
         wait_for(lambda: call(api, "GET", f"{last}/channels")[0]["messages_unacknowledged"] == 1, "no delivery")
         assert [it["consumer_count"] for it in call(api, "GET", "channels?sort=node")] == [0, 1]
         assert [it["channels"] for it in call(api, "GET", "vhosts/seen/connections?sort=node")] == [1, 0, 1]
+        assert call(api, "GET", f"channels/{quote(consumers[2]['channel_details']['name'])}")["prefetch_count"] == 3
+        silent = cluster.nodes[2]["pid"]
+        os.kill(silent, signal.SIGSTOP)
+        cleanup.callback(os.kill, silent, signal.SIGCONT)
         assert [call(api, it, last) for it in ["DELETE", "DELETE", "GET"]] == [204, 404, 404]
+        assert call(api, "GET", f"{last}/channels") == 404
         with pytest.raises(ConnectionClosedByBroker):
             channels[2].connection.sleep(30)
 

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use duramen_broker::{Operation, Resource, Session};
+use duramen_types::NodeId;
+use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -14,131 +16,167 @@ use crate::limits;
 use crate::node::Node;
 use crate::node::client::Client;
 
+/// What a node does for each of the selected connections. It answers with a list.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-enum Subject {
-    Connections,
-    Channels,
-    Consumers,
-    /// Closes the connections, and lists them.
-    Closing,
+enum Action {
+    Describe,
+    ListChannels,
+    ListConsumers,
+    Close,
 }
 
-/// What one node asks of all.
-#[derive(Serialize, Deserialize)]
-struct Question {
-    subject: Subject,
-    host: Option<String>,
-    connection: Option<String>,
+#[derive(Clone, Serialize, Deserialize)]
+enum Scope {
+    All,
+    Host(String),
+    Connection(String),
+}
+
+impl Scope {
+    fn has(&self, client: &Client) -> bool {
+        match self {
+            Self::All => true,
+            Self::Host(host) => *host == client.host,
+            Self::Connection(name) => *name == connection_name(client),
+        }
+    }
+
+    fn reaches(&self, node: NodeId) -> bool {
+        match self {
+            Self::All | Self::Host(_) => true,
+            Self::Connection(name) => name.starts_with(&format!("{node}-")),
+        }
+    }
 }
 
 impl Call {
     pub(super) async fn clients(&self, method: &str, path: &[&str]) -> Answer {
-        let (subject, host, connection) = match (method, path) {
-            ("GET", ["connections"]) => (Subject::Connections, None, None),
-            ("GET", ["vhosts", host, "connections"]) => (Subject::Connections, Some(*host), None),
-            ("GET", ["connections", name]) => (Subject::Connections, None, Some(*name)),
-            ("DELETE", ["connections", name]) => (Subject::Closing, None, Some(*name)),
-            ("GET", ["channels"]) => (Subject::Channels, None, None),
-            ("GET", ["vhosts", host, "channels"]) => (Subject::Channels, Some(*host), None),
-            ("GET", ["connections", name, "channels"]) => (Subject::Channels, None, Some(*name)),
-            ("GET", ["consumers"]) => (Subject::Consumers, None, None),
-            ("GET", ["consumers", host]) => (Subject::Consumers, Some(*host), None),
-            _ => return Err(self.unknown()),
-        };
-        authorize(&self.request.session, subject)?;
-        self.scope(host.as_slice()).await?;
+        match (method, path) {
+            ("GET", ["connections"]) => self.list_clients(Action::Describe, &[]).await,
+            ("GET", ["channels"]) => self.list_clients(Action::ListChannels, &[]).await,
+            ("GET", ["consumers", host @ ..]) => {
+                self.list_clients(Action::ListConsumers, host).await
+            }
+            ("GET", ["vhosts", host, "connections"]) => {
+                self.list_clients(Action::Describe, &[host]).await
+            }
+            ("GET", ["vhosts", host, "channels"]) => {
+                self.list_clients(Action::ListChannels, &[host]).await
+            }
+            ("GET", ["connections", name]) => {
+                self.find_connection(Action::Describe, name).await.map(Reply::Json)
+            }
+            ("DELETE", ["connections", name]) => {
+                self.find_connection(Action::Close, name).await.map(|_| Reply::Done)
+            }
+            ("GET", ["connections", name, "channels"]) => {
+                self.find_connection(Action::Describe, name).await?;
+                self.list(
+                    self.ask(Action::ListChannels, Scope::Connection((*name).to_owned())).await?,
+                )
+            }
+            ("GET", ["channels", name]) => {
+                let connection = name.split(' ').next().unwrap_or_default().to_owned();
+                let all = self.ask(Action::ListChannels, Scope::Connection(connection)).await?;
+                let found = all.into_iter().find(|it| it["name"] == *name);
+                found
+                    .map(Reply::Json)
+                    .ok_or_else(|| Code::NotFound.because("there is no such channel"))
+            }
+            _ => Err(self.unknown()),
+        }
+    }
+
+    async fn find_connection(&self, action: Action, name: &str) -> Result<Value, Failure> {
+        let found = self.ask(action, Scope::Connection(name.to_owned())).await?.pop();
+        found.ok_or_else(|| Code::NotFound.because("there is no such connection"))
+    }
+
+    async fn list_clients(&self, action: Action, host: &[&str]) -> Answer {
+        authorize(&self.request.session, action)?;
+        let scope = self.scope(host).await?.map_or(Scope::All, |it| Scope::Host(it.to_owned()));
         // The items need many times the memory of their text, so the node builds one list at a time.
         let turn = tokio::time::timeout(limits::COUNT_WAIT, self.node.client_list.lock()).await;
         let _turn =
             turn.map_err(|_| Code::InternalError.because("too many requests for clients"))?;
-        let question = Question {
-            subject,
-            host: host.map(String::from),
-            connection: connection.map(String::from),
-        };
-        let mut items = self.ask_all(&question).await?;
-        let missing = || Code::NotFound.because("there is no such connection");
-        match (subject, connection) {
-            (Subject::Closing, _) => items.pop().map(|_| Reply::Done).ok_or_else(missing),
-            (Subject::Connections, Some(_)) => items.pop().map(Reply::Json).ok_or_else(missing),
-            _ => Ok(Reply::Text(self.selection()?.apply(items).to_string())),
-        }
+        let items = self.ask(action, scope).await?;
+        Ok(Reply::Text(self.selection()?.apply(items).to_string()))
     }
 
-    async fn ask_all(&self, question: &Question) -> Result<Vec<Value>, Failure> {
+    async fn ask(&self, action: Action, scope: Scope) -> Result<Vec<Value>, Failure> {
         let session = &self.request.session;
-        let encoded = Bytes::from(json!(question).to_string());
-        let mut items = decode(&answer(&self.node, session, &encoded))?;
-        if question.connection.is_some() && !items.is_empty() {
-            return Ok(items);
-        }
-        let others = self.node.broker.peers().ask_amqp_listeners(session, encoded).await;
-        let others = others.map_err(|error| {
-            Code::InternalError.because(format!("a node has not listed its clients: {error}"))
-        })?;
-        for answer in others {
-            items.extend(decode(&answer)?);
-        }
+        let mut items = execute(&self.node, session, action, &scope)?;
+        let (own, mut others) = self.node.broker.peers().node_ids(session)?;
+        others.retain(|node| *node != own && scope.reaches(*node));
+        let question = Bytes::from(json!([action, scope]).to_string());
+        let asking = others.into_iter().map(|node| self.ask_node(node, question.clone()));
+        items.extend(try_join_all(asking).await?.into_iter().flatten());
         Ok(items)
     }
-}
 
-/// Returns a JSON list of this node's items, or the reason of a refusal as a JSON string.
-pub(crate) fn answer(node: &Node, session: &Session, question: &[u8]) -> Bytes {
-    let answer = match serde_json::from_slice(question) {
-        Ok(question) => list(node, session, &question).map_err(|failure| failure.to_string()),
-        Err(error) => Err(error.to_string()),
-    };
-    answer.unwrap_or_else(|reason| json!(reason).to_string()).into()
-}
-
-fn decode(answer: &[u8]) -> Result<Vec<Value>, Failure> {
-    match serde_json::from_slice(answer) {
-        Ok(Value::Array(items)) => Ok(items),
-        Ok(Value::String(reason)) => Err(Code::InternalError.because(reason)),
-        _ => Err(Code::InternalError.because("a node has sent an invalid list")),
+    async fn ask_node(&self, node: NodeId, question: Bytes) -> Result<Vec<Value>, Failure> {
+        let failed = |reason: &str| Code::InternalError.because(format!("node {node}: {reason}"));
+        let asking =
+            self.node.broker.peers().ask_amqp_listener(&self.request.session, node, question);
+        let Some(answer) = asking.await.map_err(|_| failed("it has not answered"))? else {
+            return Ok(Vec::new());
+        };
+        let answer: PeerAnswer =
+            serde_json::from_slice(&answer).map_err(|_| failed("its answer is invalid"))?;
+        answer.map_err(|reason| failed(&reason))
     }
 }
 
-fn authorize(session: &Session, subject: Subject) -> Result<(), Failure> {
-    let operation = match subject {
-        Subject::Closing => Operation::Alter,
-        Subject::Connections | Subject::Channels | Subject::Consumers => Operation::Describe,
+/// The items, or the reason of a refusal.
+type PeerAnswer = Result<Vec<Value>, String>;
+
+/// Answers the question of another node.
+pub(crate) fn answer(node: &Node, session: &Session, question: &[u8]) -> Bytes {
+    let answer: PeerAnswer = match serde_json::from_slice(question) {
+        Ok((action, scope)) => execute(node, session, action, &scope).map_err(|it| it.to_string()),
+        Err(error) => Err(error.to_string()),
+    };
+    serde_json::to_vec(&answer).unwrap_or_default().into()
+}
+
+fn authorize(session: &Session, action: Action) -> Result<(), Failure> {
+    let operation = match action {
+        Action::Close => Operation::Alter,
+        Action::Describe | Action::ListChannels | Action::ListConsumers => Operation::Describe,
     };
     Ok(session.authorize(operation, Resource::Cluster)?)
 }
 
-fn list(node: &Node, session: &Session, question: &Question) -> Result<String, Failure> {
-    authorize(session, question.subject)?;
-    let mut texts = Vec::new();
+fn execute(
+    node: &Node,
+    session: &Session,
+    action: Action,
+    scope: &Scope,
+) -> Result<Vec<Value>, Failure> {
+    authorize(session, action)?;
+    let mut all = Vec::new();
     let mut bytes = 0;
     for client in node.connections.clients() {
-        let is_selected = client.failure().is_none()
-            && question.host.as_ref().is_none_or(|it| *it == client.host)
-            && question.connection.as_ref().is_none_or(|it| *it == connection_name(&client));
-        if !is_selected {
+        if client.failure().is_some() || !scope.has(&client) {
             continue;
         }
-        let items = match question.subject {
-            Subject::Connections => vec![connection(&client)],
-            Subject::Channels => channels(&client),
-            Subject::Consumers => consumers(&client),
-            Subject::Closing => {
+        let items = match action {
+            Action::Describe => vec![connection(&client)],
+            Action::ListChannels => channels(&client),
+            Action::ListConsumers => consumers(&client),
+            Action::Close => {
                 client.fail(Code::ConnectionForced.because("closed through the management API"));
                 vec![connection(&client)]
             }
         };
-        for text in items.iter().map(Value::to_string) {
-            bytes += text.len();
-            texts.push(text);
-        }
+        bytes += items.iter().map(|it| it.to_string().len()).sum::<usize>();
         if bytes > limits::CLIENT_LIST_BYTES_MAX {
-            let rule =
-                "a node has too many clients for one list: name a virtual host or a connection";
-            return Err(Code::PreconditionFailed.because(rule));
+            let rule = "too many clients for one list: name a virtual host or a connection";
+            return Err(Code::InternalError.because(rule));
         }
+        all.extend(items);
     }
-    Ok(format!("[{}]", texts.join(",")))
+    Ok(all)
 }
 
 fn connection_name(client: &Client) -> String {

@@ -7,8 +7,8 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use duramen_record::PlainRecord;
 use duramen_topology::Binding;
-use duramen_types::{ErrorKind, FeatureLevel};
-use futures::future::{BoxFuture, try_join_all};
+use duramen_types::{ErrorKind, FeatureLevel, NodeId};
+use futures::future::BoxFuture;
 use tokio::time::timeout;
 
 use super::Peers;
@@ -30,7 +30,7 @@ pub trait AmqpListener: fmt::Debug + Send + Sync {
     /// Answers a request of RabbitMQ's management API with a status and JSON.
     fn manage(self: Arc<Self>, request: ManagementRequest) -> BoxFuture<'static, (u16, Bytes)>;
 
-    /// Answers a question of [`Peers::ask_amqp_listeners`].
+    /// Answers a question of [`Peers::ask_amqp_listener`].
     fn answer_peer(&self, session: &Session, question: &[u8]) -> Bytes;
 
     /// Routes and stores messages in a virtual host. Returns a result for each.
@@ -109,40 +109,28 @@ impl Peers {
         self.amqp.get()?.upgrade()
     }
 
-    /// Returns the answers of the AMQP listeners on the other nodes that are up. Below feature level
-    /// 14, there are none.
+    /// Returns the answer of another node's AMQP listener. There is none if that node is down or lacks
+    /// the listener, or below feature level 14.
     ///
     /// # Errors
-    /// Returns a [`BrokerError`] if one of these nodes does not answer.
-    pub async fn ask_amqp_listeners(
+    /// Returns a [`BrokerError`] if the node does not answer in time.
+    pub async fn ask_amqp_listener(
         &self,
         session: &Session,
+        node: NodeId,
         question: Bytes,
-    ) -> Result<Vec<Bytes>, BrokerError> {
+    ) -> Result<Option<Bytes>, BrokerError> {
         let local = self.gate.admit_user(session)?;
-        if local.metadata().level() < FeatureLevel::FOURTEEN {
-            return Ok(Vec::new());
+        if local.metadata().level() < FeatureLevel::FOURTEEN || !local.host.is_node_up(node) {
+            return Ok(None);
         }
-        let (own, mut others) = self.node_ids(session)?;
-        others.retain(|node| *node != own && local.host.is_node_up(*node));
-        let mut calls = Vec::new();
-        for node in others {
-            calls.push(send(
-                local,
-                node,
-                PeerCall::Amqp(Box::new(session.origin()), question.clone()),
-            ));
+        let asking = send(local, node, PeerCall::Amqp(Box::new(session.origin()), question));
+        let answer = timeout(limits::APPLIED_WAIT, asking).await;
+        match answer.map_err(|_| BrokerError::UnknownOutcome)?? {
+            Answer::Relayed(bytes) => Ok(Some(bytes)),
+            Answer::Received => Ok(None),
+            _ => Err(BrokerError::UnexpectedAnswer),
         }
-        let asking = timeout(limits::APPLIED_WAIT, try_join_all(calls));
-        let mut answers = Vec::new();
-        for answer in asking.await.map_err(|_| BrokerError::UnknownOutcome)?? {
-            match answer {
-                Answer::Relayed(bytes) => answers.push(bytes),
-                Answer::Received => {}
-                _ => return Err(BrokerError::UnexpectedAnswer),
-            }
-        }
-        Ok(answers)
     }
 
     /// Executes [`PeerCall::Amqp`].
