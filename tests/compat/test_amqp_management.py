@@ -154,7 +154,8 @@ def test_objects_are_created_and_deleted(api):
     assert [it["source"] for it in call(api, "GET", "queues/%2F/made/bindings")] == ["", "made"]
     assert "in use" in call(api, "DELETE", "exchanges/%2F/made?if-unused=true")["reason"]
     assert "in use" in call(api, "DELETE", "exchanges/%2F/made?if-unused=True")["reason"]
-    assert "true or false" in call(api, "DELETE", "queues/%2F/made?if-empty=yes")["reason"]
+    for unclear in "=yes", "=", "":
+        assert "true or false" in call(api, "DELETE", f"queues/%2F/made?if-empty{unclear}")["reason"]
     paths = [f"{bindings}/k", "queues/%2F/made/contents", "queues/%2F/made", "exchanges/%2F/made"]
     assert [call(api, "DELETE", it) for it in paths * 2] == [204] * 4 + [404] * 4
     assert call(api, "GET", "overview")["rabbitmq_version"] == "4.2.0"

@@ -129,11 +129,13 @@ impl Call {
         form_urlencoded::parse(self.request.query.as_bytes()).find(|it| it.0 == name).map(|it| it.1)
     }
 
-    /// A mistyped `if-empty` must not delete a queue with its messages.
+    /// Returns whether a parameter is true. A mistyped or empty `if-empty` must not delete messages.
     fn flag(&self, name: &str) -> Result<bool, Failure> {
-        match self.parameter(name).unwrap_or_default().to_ascii_lowercase().as_str() {
+        let Some(text) = self.parameter(name) else { return Ok(false) };
+        match text.to_ascii_lowercase().as_str() {
             "true" => Ok(true),
-            "false" | "" => Ok(false),
+            "false" => Ok(false),
+            "" if !name.starts_with("if-") => Ok(false),
             _ => Err(Code::PreconditionFailed.because(format!("{name} must be true or false"))),
         }
     }
