@@ -26,7 +26,7 @@ const SHOW_EVERY: u64 = 25;
 const SEEDS_FOR_ALL_BRANCHES: u64 = 300;
 
 /// The counters of the checks that only some seeds run.
-const RARE_CHECKS: [&str; 13] = [
+const RARE_CHECKS: [&str; 14] = [
     "diagnoses",
     "leases_after_catalog",
     "restored_groups",
@@ -37,6 +37,7 @@ const RARE_CHECKS: [&str; 13] = [
     "schema_forms",
     "share_resets",
     "snapshot_seeks",
+    "sns_changes",
     "sns_copies",
     "sqs_moves",
     "time_seeks",

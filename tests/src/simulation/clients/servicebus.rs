@@ -2,7 +2,7 @@
 //! their observations.
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use duramen_checker::sessions::{Owner, SessionHistory, Tick};
@@ -46,6 +46,8 @@ struct Clients<'a> {
     env: Env,
     history: RefCell<SessionHistory>,
     unseen: RefCell<BTreeSet<&'static str>>,
+    /// The times of the scheduled outputs, in milliseconds since 1970.
+    scheduled: RefCell<BTreeMap<Tick, i64>>,
 }
 
 /// A locked session with its links.
@@ -83,6 +85,7 @@ pub(super) async fn run(world: &World, client: &Client) {
         env: env(world, 500),
         history: RefCell::default(),
         unseen: RefCell::new(EVENTS.into()),
+        scheduled: RefCell::default(),
     };
     world.begin(Load::ServiceBus).await;
     let senders = (0..SESSIONS).map(|at| it.repeat(async move |peer| it.send(peer, at).await));
@@ -340,12 +343,15 @@ impl Clients<'_> {
         };
         let (event, outcome) = if let Some(links) = &held.forwarding {
             let id = peer.declare(links.coordinator).await?;
-            let due = self.one_in(2).then(|| self.env.clock.now().as_millis() + 2_000);
+            let due = self.one_in(2).then(|| self.env.clock.now().as_millis() + 3_000);
             for (delivery, (_, attempt)) in deliveries.iter().zip(&attempts) {
                 peer.complete(delivery, Some(&id)).await?;
                 let body = attempt.to_be_bytes();
                 match due {
-                    Some(due) => peer.schedule(&links.schedule, &body, due, &id).await?,
+                    Some(due) => {
+                        self.scheduled.borrow_mut().insert(*attempt, due);
+                        peer.schedule(&links.schedule, &body, due, &id).await?;
+                    }
                     None => peer.send(links.outputs, "output", &body, Some(&id)).await?,
                 }
             }
@@ -380,6 +386,15 @@ impl Clients<'_> {
         outcome
     }
 
+    fn check_is_due(&self, attempt: Tick) {
+        let Some(due) = self.scheduled.borrow().get(&attempt).copied() else { return };
+        let early_ms = due - self.env.clock.now().as_millis();
+        // Even the right clocks of the nodes differ by up to a second.
+        if early_ms > 1_000 && !self.world.plan.has_wrong_clocks {
+            self.world.violated(format!("the output of {attempt} is {early_ms} ms early"));
+        }
+    }
+
     async fn read_outputs(&self, peer: &mut Peer) -> Outcome {
         let link = peer.receiver(RESULTS, None).await?;
         loop {
@@ -390,6 +405,7 @@ impl Clients<'_> {
             for delivery in &batch {
                 let attempt = tick_in(delivery.body());
                 self.saw("output", attempt);
+                self.check_is_due(attempt);
                 self.record(|it| it.output(attempt, delivery.sequence_number()));
                 peer.complete(delivery, None).await?;
             }

@@ -141,7 +141,9 @@ impl<'a> FanOut<'a> {
             sleep(Duration::from_millis(self.rng.of(500..=4_000))).await;
             if let Some(arn) = between(&answer, "<SubscriptionArn>", "</SubscriptionArn>") {
                 let ended = call(&line, "Unsubscribe", &format!("SubscriptionArn={arn}")).await;
-                self.world.note(format_args!("{GUEST} has left: {}", ended.is_ok()));
+                if ended.is_ok() {
+                    self.world.count("sns_changes");
+                }
             }
         }
     }

@@ -84,8 +84,10 @@ impl<'a> Replays<'a> {
         while !self.world.is_load_over() {
             self.publish(line, &mut account).await;
             self.pull(line, &mut account).await;
+            // An earlier return must be complete, or this one would hide what it has lost.
+            let is_due = account.owed.is_empty() && self.rng.percent(25);
             // The next step sends the old ack ids, before the messages can arrive again.
-            if self.rng.percent(15) && Box::pin(self.rewind(line, &mut kafka)).await {
+            if is_due && Box::pin(self.rewind(line, &mut kafka)).await {
                 account.owed.clone_from(&account.acknowledged);
             }
             acknowledge(line, &mut account).await;

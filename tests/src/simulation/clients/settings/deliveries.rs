@@ -71,6 +71,8 @@ fn check_one(history: &History, task: &Task, delivery: &Delivery) -> Result<(), 
             && !settings.may_be("dedup.window", "off", life)
             && stored + error < it.sent + seconds(settings.least("dedup.window", life))
     };
+    let is_backlog_moved = !settings.may_be("forward", "none", call)
+        && !settings.may_be("forward.backlog", "keep", call);
     // Nothing expires while the clocks disagree.
     let is_expired = !history.has_wrong_clocks
         && call.start > stored + seconds(settings.most("ttl", call)) + error;
@@ -80,6 +82,7 @@ fn check_one(history: &History, task: &Task, delivery: &Delivery) -> Result<(), 
         (history.tasks.iter().any(is_original), "is a duplicate"),
         (is_expired, "has expired"),
         (!settings.may_be("forward", "none", life), "was not forwarded"),
+        (is_backlog_moved, "was not moved with the backlog"),
         (call.end + error < task.sent + task.delay, "is early"),
         (delivery.attempt > settings.most("max.deliveries", life), "exceeds max.deliveries"),
     ])
