@@ -37,7 +37,7 @@ Examples:
 Verifies all checksums, the hash chain of the frames, the offsets and the contents of all record
 batches, also in the node's journal. Stop the node first, because the end of an active log looks
 torn. The exit code is 1 if there is any damage. A torn end is reported but is not damage: the next
-start truncates it.";
+start truncates it. A directory quarantine-… is checked only if you name it.";
 
 /// How many directory levels to search for logs: DIR/node/partitions/replica.
 const DEPTH_MAX: u32 = 4;
@@ -153,7 +153,7 @@ pub(crate) async fn run(args: VerifyArgs, context: &Context) -> Result<(), CliEr
     if is_sound { Ok(()) } else { Err(CliError::Reported) }
 }
 
-/// Finds all directories that contain logs.
+/// Finds all directories that contain logs, except for those in a quarantine below `dir`.
 fn find_replicas(
     disk: &Arc<dyn Disk>,
     dir: &Path,
@@ -173,7 +173,12 @@ fn find_replicas(
     }
     if depth > 0 {
         for entry in entries.iter().filter(|entry| entry.is_dir) {
-            find_replicas(disk, &dir.join(&entry.name), depth - 1, found)?;
+            let below = dir.join(&entry.name);
+            if entry.name.starts_with("quarantine-") {
+                output::note(&format!("skipping {}, which no node uses", below.display()));
+                continue;
+            }
+            find_replicas(disk, &below, depth - 1, found)?;
         }
     }
     Ok(())

@@ -92,6 +92,10 @@ async fn node_with_damaged_metadata_rejoins_and_keeps_its_replicas() {
     cluster.wait_in_sync(TOPIC, 3).await.unwrap();
     load.wait_acknowledged(1, 30).await.unwrap();
     load.finish().await.unwrap().check(&client, TOPIC).await.unwrap();
+    cluster.node(2).terminate().await.unwrap();
+    let dir = cluster.node(2).dir.clone();
+    assert!(cluster.tool().verify(&[&dir]).await.unwrap().sound);
+    assert!(!cluster.tool().verify(&[&aside[0]]).await.unwrap().sound);
     cluster.passed();
 }
 
