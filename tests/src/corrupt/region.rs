@@ -59,6 +59,10 @@ impl Region {
         format!("{}/{}", self.kind, self.class)
     }
 
+    pub(super) fn allow_second_copy(&mut self) {
+        self.harmless.get_or_insert(Why::SecondCopy);
+    }
+
     /// Returns why this damage may remain undetected here, or `None` if it must be detected.
     #[must_use]
     pub fn why(&self, damage: Damage) -> Option<Why> {

@@ -40,12 +40,19 @@ fn write_trace(name: &str, seed: u64, operations: u64) -> Option<(SimDisk, Box<d
     let mut trace = (subject.begin)(seed);
     let mut expected = None;
     let mut left = operations;
-    while left > 0 {
+    let mut is_recovered = true;
+    while left > 0 || !is_recovered {
         let step = trace.step();
         // Do not end with a power failure, because the crash-point tests cover its effects. Until
         // the log has been recovered, damage at its end cannot be distinguished from the effects of
         // the power failure.
-        left = left.saturating_sub(1).max(u64::from(step.operation == "power-cut"));
+        is_recovered = match step.operation {
+            "power-cut" => false,
+            "start" => true,
+            // Only this trace can go on without having opened all its logs.
+            _ => is_recovered || name != "journal",
+        };
+        left = left.saturating_sub(1);
         expected = Some(step.after);
     }
     let disk = trace.disk().fork(seed);
@@ -68,13 +75,23 @@ fn regions(disk: &SimDisk) -> Vec<Region> {
             other > path && other.parent() == path.parent() && other.extension() == path.extension()
         });
         let frames = if is_segment { super::log::frames(disk, path) } else { Vec::new() };
-        regions.extend(region::of_file(path, bytes, &frames, !later));
+        let mut own = region::of_file(path, bytes, &frames, !later);
+        if is_segment && path.parent().is_some_and(|dir| relies_on_journal(disk, dir)) {
+            own.iter_mut().for_each(Region::allow_second_copy);
+        }
+        regions.extend(own);
         if path.ends_with(Journal::FILE) {
             let hint = files.get(&path.with_file_name(Journal::HINT_FILE));
             regions.extend(region::of_journal(path, bytes, hint.map_or(&[], Vec::as_slice)));
         }
     }
     regions
+}
+
+/// Whether a log has synced none of its frames, so that only the journal has made them durable.
+fn relies_on_journal(disk: &SimDisk, dir: &Path) -> bool {
+    let disk: Arc<dyn Disk> = Arc::new(disk.clone());
+    verify_dir(&disk, dir, &mut |_| {}).is_ok_and(|it| it.durable_end <= it.start_index)
 }
 
 /// Returns whether the verification of all logs finds no problems.

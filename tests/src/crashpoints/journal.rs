@@ -121,7 +121,8 @@ impl Trace for JournalTrace {
         let before = during.clone();
         let (operation, done) = match self.open.take() {
             Some(open) => self.operate(open, &mut during),
-            None => ("start", self.start()),
+            None if self.below(3) == 0 => ("partial-start", self.start(LOGS - 1)),
+            None => ("start", self.start(LOGS)),
         };
         let (is_over, violation) = match done {
             Ok(()) => (false, None),
@@ -142,8 +143,7 @@ impl JournalTrace {
         usize::try_from(self.random.below(end as u64)).unwrap_or(0)
     }
 
-    fn start(&mut self) -> Result<(), Failed> {
-        let count = LOGS - usize::from(self.below(3) == 0);
+    fn start(&mut self, count: usize) -> Result<(), Failed> {
         let (open, known) = self.known.open(&self.sim, count)?;
         (self.open, self.known) = (Some(open), known);
         Ok(())
