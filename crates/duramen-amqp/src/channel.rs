@@ -64,7 +64,7 @@ impl Channel {
         mut commands: mpsc::Receiver<Command>,
     ) {
         let deliveries = Arc::new(Deliveries::new(Arc::clone(&client), number));
-        let listed = client.listed_channels.add(Arc::clone(&deliveries));
+        let listed = client.listed_channels.add(Arc::<Deliveries>::clone(&deliveries));
         let (ended, mut endings) = mpsc::channel(limits::CONSUMERS_MAX);
         let renewing = client
             .node

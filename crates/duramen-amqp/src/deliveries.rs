@@ -16,6 +16,7 @@ use crate::labels::Declared;
 use crate::limits;
 use crate::message::Message;
 use crate::node::client::Client;
+use crate::node::running::{ChannelDetails, OpenChannel};
 
 /// Identifies a consumer within its channel. Clients can reuse their tags.
 pub(crate) type ConsumerId = u64;
@@ -60,8 +61,20 @@ impl Lease {
 #[derive(Debug)]
 pub(crate) struct Deliveries {
     pub(crate) client: Arc<Client>,
-    pub(crate) channel: u16,
+    channel: u16,
     pub(crate) state: watch::Sender<Unacknowledged>,
+}
+
+impl OpenChannel for Deliveries {
+    fn details(&self) -> ChannelDetails {
+        let state = self.state.borrow();
+        ChannelDetails {
+            number: self.channel,
+            unanswered: state.unanswered.len() + state.read.len(),
+            consumer_prefetch: state.consumer_prefetch,
+            channel_prefetch: state.channel_prefetch,
+        }
+    }
 }
 
 /// The delivery tags of a channel.
@@ -80,19 +93,14 @@ pub(crate) struct Unacknowledged {
     used_by_all: usize,
     /// The messages from `basic.get`.
     fetched: usize,
-    pub(crate) consumer_prefetch: u16,
-    pub(crate) channel_prefetch: u16,
+    consumer_prefetch: u16,
+    channel_prefetch: u16,
 }
 
 impl Unacknowledged {
     /// Returns how many more messages the channel may hold.
     pub(crate) const fn room(&self) -> usize {
         limits::UNACKNOWLEDGED_MAX.saturating_sub(self.used_by_all + self.fetched)
-    }
-
-    /// Returns the number of messages that the client has not answered.
-    pub(crate) fn unanswered(&self) -> usize {
-        self.unanswered.len() + self.read.len()
     }
 
     pub(crate) const fn has_prefetch(&self) -> bool {

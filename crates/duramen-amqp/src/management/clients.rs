@@ -208,10 +208,10 @@ fn channels(client: &Client) -> Vec<Value> {
     }
     let mut all = Vec::new();
     for channel in client.listed_channels.items() {
-        let state = channel.state.borrow();
+        let channel = channel.details();
         all.push(json!({
-            "name": channel_name(client, channel.channel),
-            "number": channel.channel,
+            "name": channel_name(client, channel.number),
+            "number": channel.number,
             "node": node_name(client.owner.node),
             "vhost": client.host,
             "user": client.session().name(),
@@ -220,10 +220,10 @@ fn channels(client: &Client) -> Vec<Value> {
                 "peer_host": client.peer.address.map(|it| it.ip()),
                 "peer_port": client.peer.address.map(|it| it.port()),
             },
-            "consumer_count": consumers.get(&channel.channel).unwrap_or(&0),
-            "messages_unacknowledged": state.unanswered(),
-            "prefetch_count": state.consumer_prefetch,
-            "global_prefetch_count": state.channel_prefetch,
+            "consumer_count": consumers.get(&channel.number).unwrap_or(&0),
+            "messages_unacknowledged": channel.unanswered,
+            "prefetch_count": channel.consumer_prefetch,
+            "global_prefetch_count": channel.channel_prefetch,
         }));
     }
     all
@@ -232,7 +232,8 @@ fn channels(client: &Client) -> Vec<Value> {
 fn consumers(client: &Client) -> Vec<Value> {
     let mut prefetch = BTreeMap::new();
     for channel in client.listed_channels.items() {
-        prefetch.insert(channel.channel, channel.state.borrow().consumer_prefetch);
+        let channel = channel.details();
+        prefetch.insert(channel.number, channel.consumer_prefetch);
     }
     let mut all = Vec::new();
     for consumer in client.listed_consumers.items() {

@@ -15,8 +15,7 @@ use duramen_topology::names;
 use tokio::sync::{Semaphore, watch};
 
 use super::Node;
-use super::running::{ConsumerDetails, Listed};
-use crate::deliveries::Deliveries;
+use super::running::{ConsumerDetails, Listed, OpenChannel};
 use crate::error::Failure;
 use crate::format::short;
 use crate::labels::Holder;
@@ -73,7 +72,7 @@ pub(crate) struct Client {
     /// One permit for each further consumer.
     pub(crate) consumers: Arc<Semaphore>,
     pub(crate) listed_consumers: Listed<ConsumerDetails>,
-    pub(crate) listed_channels: Listed<Arc<Deliveries>>,
+    pub(crate) listed_channels: Listed<Arc<dyn OpenChannel>>,
     /// Whether the connection has tried to declare an exclusive queue.
     pub(crate) may_own_queues: AtomicBool,
     pub(crate) phase: watch::Sender<Phase>,

@@ -53,6 +53,19 @@ impl<T> Listed<T> {
     }
 }
 
+/// What the management API shows of a channel.
+pub(crate) struct ChannelDetails {
+    pub(crate) number: u16,
+    /// The messages that the client has not answered.
+    pub(crate) unanswered: usize,
+    pub(crate) consumer_prefetch: u16,
+    pub(crate) channel_prefetch: u16,
+}
+
+pub(crate) trait OpenChannel: std::fmt::Debug + Send + Sync {
+    fn details(&self) -> ChannelDetails;
+}
+
 /// What the management API shows of a consumer.
 #[derive(Debug)]
 pub(crate) struct ConsumerDetails {
