@@ -198,12 +198,15 @@ impl Driver {
         let policy = Policy::parse("billing", &rules.explicit()).unwrap();
         let old = self.queue.definitions.policies.insert(FIRST, policy.clone().into());
         self.queue.leader.define(self.queue.definitions.clone());
-        let mut from = self.model.forward_from.unwrap_or(self.model.log_end());
-        if rules.is("forward.backlog", "move") {
-            from = 0;
-        }
+        let from = self.model.forward_from.unwrap_or(self.model.log_end());
         self.model.forward_from = rules.is("forward", "out").then_some(from);
         self.model.rules = rules;
+        if self.model.forward_from.is_some() && self.model.rules.is("forward.backlog", "move") {
+            self.model.forward_from = Some(0);
+            if self.model.outgoing().first().is_some_and(|offset| *offset < from) {
+                self.model.effect("forward.backlog");
+            }
+        }
         // It is no change to set what sessions imply.
         if old.as_deref() != Some(&policy) {
             self.model.restart_leases();
