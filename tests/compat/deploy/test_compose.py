@@ -21,8 +21,7 @@ def test_image_is_small(image):
     archive = subprocess.check_output(["podman", "save", "--quiet", image])
     compressed = len(gzip.compress(archive, 6))
     print(f"image: {len(archive) / 1e6:.1f} MB, {compressed / 1e6:.1f} MB compressed")
-    # This guards against unnoticed growth. Much less would need the path of the records to be optimized for size.
-    assert compressed < 28e6
+    assert compressed < 20e6
 
 
 def test_image_is_not_insecure_by_default(image):
