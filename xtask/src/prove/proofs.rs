@@ -38,7 +38,7 @@ const CAMPAIGNS: [(&str, &str); 35] = [
     ("properties", "PROPTEST_RNG_SEED=# PROPTEST_CASES=2000 DURAMEN_FROM=# test"),
     (
         "large-logins",
-        "HANDSHAKES=8000 RECONNECTS=5000 STRANGERS=10000 FLOOD_SECONDS=15 compat python test_security_load.py",
+        "HANDSHAKES=10000 RECONNECTS=5000 STRANGERS=10000 FLOOD_SECONDS=15 compat python test_security_load.py",
     ),
     (
         "large-operations",

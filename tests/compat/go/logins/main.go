@@ -117,7 +117,13 @@ func main() {
 			slots <- true
 		}
 	}
-	forEach(64, func(index int) { connections[index], _ = logIn(os.Args[2:3]) })
+	forEach(64, func(index int) {
+		connections[index], _ = logIn(os.Args[2:3])
+		// A node limits its connections, so only the clients that will reconnect keep theirs.
+		if len(os.Args) == 3 {
+			connections[index].Close()
+		}
+	})
 	fmt.Println("connected")
 	if len(os.Args) > 3 {
 		forEach(len(connections), func(index int) {
