@@ -175,6 +175,20 @@ def test_dead_letter_returns_to_the_entity_that_names_itself(admin, bus):
     admin.delete_queue("retrying")
 
 
+def test_returning_dead_letter_passes_the_rules_although_an_earlier_action_has_made_it(admin, bus, name):
+    admin.create_topic(name)
+    admin.create_subscription(name, "other")
+    subscribe(admin, name, "s", "n = 1", "SET n = 2")
+    send(bus, name, "again", application_properties={"n": 1})
+    with bus.get_subscription_receiver(name, "s") as receiver, bus.get_subscription_receiver(name, "other") as other:
+        (message,) = receive(receiver)
+        admin.delete_rule(name, "s", "r")
+        admin.update_subscription(name, admin.get_subscription(name, "s"), forward_dead_lettered_messages_to=name)
+        receiver.dead_letter_message(message)
+        assert [it.application_properties[b"n"] for it in peek(other, 2)] == [1, 2]
+        assert peek(receiver) == []
+
+
 def test_message_that_circles_without_a_receiver_is_kept_as_one_dead_letter(cluster, admin, bus):
     admin.update_queue(admin.create_queue("circle"), forward_to="circle", forward_dead_lettered_messages_to="circle")
     send(bus, "circle", "dizzy")

@@ -72,7 +72,7 @@ pub use memory::MemoryQueue;
 pub use partition::{Admission, Destination, Now, Partition, Sponsor, StoredBatches};
 pub use policy::{DELIVERY_SETTINGS, NODE_SETTINGS, Policy, SETTINGS, Setting, Start};
 pub use report::{Counted, Explanation, Length, Page, Peeked, Reason, Status, Summary};
-pub use routes::{Candidate, Hop, Routes, Selected};
+pub use routes::{Candidate, Hop, Routes, Selected, Transfer};
 pub use sender::{SendOutcome, Sending};
 pub use session_call::{
     Accept, Granted, SessionAction, SessionCall, SessionLock, SessionReply, Step,

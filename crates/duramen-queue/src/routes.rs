@@ -30,7 +30,7 @@ pub trait Routes {
 
     /// Removes the marks of a queue's rules from a message that is copied or moved to a topic, if they
     /// would keep it from the queues there.
-    fn unmark(&self, _queue: &str, _topic: &str, _record: &mut PlainRecord) {}
+    fn unmark(&self, _queue: &str, _topic: &str, _by: Transfer, _record: &mut PlainRecord) {}
 
     /// Opens the topic to which a queue forwards.
     ///
@@ -39,6 +39,15 @@ pub trait Routes {
     fn next_hop(&self, _queue: &str, _topic: &str) -> Result<Hop<'_>, String> {
         Err("this queue has no outputs".to_owned())
     }
+}
+
+/// Why a message goes to a topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Transfer {
+    /// It is a dead letter, and the topic is that of `dead.letters`.
+    DeadLetter,
+    /// A job moves it.
+    Job,
 }
 
 /// A record that a queue with rules reads.

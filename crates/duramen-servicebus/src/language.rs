@@ -100,12 +100,14 @@ impl RuleLanguage for Language {
         selected
     }
 
-    fn unmark(&self, queue: &str, topic: &str, record: &mut PlainRecord) {
+    fn keeps_marks(&self, queue: &str, topic: &str) -> bool {
         // A dead letter that is sent back is only for its own subscription.
         let entity = queue.strip_suffix(DEAD_LETTERS).unwrap_or(queue);
-        if topic != topic_of(entity) && topic != topic_of(&format!("{entity}{DEAD_LETTERS}")) {
-            recipients::unmark(record);
-        }
+        topic == topic_of(entity) || topic == topic_of(&format!("{entity}{DEAD_LETTERS}"))
+    }
+
+    fn unmark(&self, record: &mut PlainRecord) {
+        recipients::unmark(record);
     }
 
     fn open(&self, state: &State, topic: &Topic) -> Readdress {

@@ -9,7 +9,7 @@ use duramen_boxed::boxed;
 use duramen_env::Env;
 use duramen_env::panics::lock;
 use duramen_metadata::{Queue, Settings, State, Topic};
-use duramen_queue::{Candidate, Hop, Routes, Rule, Selected, Sponsor, keys};
+use duramen_queue::{Candidate, Hop, Routes, Rule, Selected, Sponsor, Transfer, keys};
 use duramen_record::PlainRecord;
 use duramen_types::{FeatureLevel, PartitionId, TopicId, TopicPartition};
 
@@ -66,8 +66,11 @@ pub trait RuleLanguage: std::fmt::Debug + Send + Sync {
     /// See [`Routes::select`].
     fn select(&self, topic: &Topic, candidate: &Candidate<'_>, work: &mut usize) -> Selected;
 
-    /// See [`Routes::unmark`]. The topic is not the one of the record.
-    fn unmark(&self, queue: &str, topic: &str, record: &mut PlainRecord);
+    /// Whether a message of a queue keeps the marks of its rules in another topic.
+    fn keeps_marks(&self, queue: &str, topic: &str) -> bool;
+
+    /// Removes the marks of rules, so that every queue examines the record.
+    fn unmark(&self, record: &mut PlainRecord);
 
     /// Prepares to forward to a topic.
     fn open(&self, state: &State, topic: &Topic) -> Readdress;
@@ -163,11 +166,14 @@ impl Routes for View {
         }
     }
 
-    fn unmark(&self, queue: &str, topic: &str, record: &mut PlainRecord) {
-        if let Some(language) = &self.queues.rules
-            && self.own_topic().is_none_or(|own| own.name != topic)
-        {
-            language.unmark(queue, topic, record);
+    fn unmark(&self, queue: &str, topic: &str, by: Transfer, record: &mut PlainRecord) {
+        let Some(language) = &self.queues.rules else { return };
+        let is_own = self.own_topic().is_some_and(|own| own.name == topic);
+        // A dead letter that returns to its topic passes the rules again.
+        let keeps_marks =
+            if is_own { by == Transfer::Job } else { language.keeps_marks(queue, topic) };
+        if !keeps_marks {
+            language.unmark(record);
         }
     }
 

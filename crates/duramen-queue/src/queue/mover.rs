@@ -22,6 +22,7 @@ use crate::headers;
 use crate::partition::{Admission, Destination, Sponsor};
 use crate::records::Found;
 use crate::round::{Phase, Round};
+use crate::routes::Transfer;
 
 /// A job with a rate processes its messages in steps of at least this length.
 pub(super) const JOB_STEP: Duration = Duration::from_millis(20);
@@ -93,7 +94,12 @@ impl Mover {
                 let (source, partition) = round.partition.name();
                 let source = format!("{} {source}/{partition}/{offset}", messages.policy.queue);
 
-                round.partition.unmark(&messages.policy.queue, name, &mut copy.record);
+                round.partition.unmark(
+                    &messages.policy.queue,
+                    name,
+                    Transfer::DeadLetter,
+                    &mut copy.record,
+                );
                 copy.record.headers.retain(|(name, _)| !headers::TIMING.contains(&name.as_str()));
                 copy.record.set_header(headers::DEAD_SOURCE, source);
                 copy.record.set_header(headers::DEAD_CAUSE, cause.name());
@@ -311,7 +317,7 @@ impl Mover {
             self.job_due = round.now.monotonic + admission.wait();
             return Step::Wait;
         }
-        round.partition.unmark(&messages.policy.queue, topic, &mut record);
+        round.partition.unmark(&messages.policy.queue, topic, Transfer::Job, &mut record);
         round.partition.charge_copy(sponsor, record.memory_bytes());
         messages.remove(round, record.offset, End::Moved);
         round.output_to_topic(to, record);
