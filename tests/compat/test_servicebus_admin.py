@@ -216,6 +216,15 @@ def test_entity_that_would_drop_its_returning_messages_is_refused(admin, name, f
 
 
 @pytest.mark.parametrize("field", ["forward_to", "forward_dead_lettered_messages_to"])
+def test_refused_subscription_leaves_nothing_behind(cluster, admin, name, field):
+    admin.create_topic(name, requires_duplicate_detection=True)
+    with pytest.raises(HttpResponseError, match="duplicates"):
+        admin.create_subscription(name, "s", **{field: name})
+    admin.delete_topic(name)
+    assert name not in run(cluster, "queue list --json") + run(cluster, "topic list --json")
+
+
+@pytest.mark.parametrize("field", ["forward_to", "forward_dead_lettered_messages_to"])
 def test_subscription_that_returns_to_its_topic_refuses_its_window_for_all(cluster, admin, name, field):
     topic = admin.create_topic(name)
     admin.create_subscription(name, "a")

@@ -79,7 +79,10 @@ pub(crate) async fn queue(
     let edit = QueueEdit { name: name.to_owned(), topics, set: settings, ..QueueEdit::default() };
     // A rejected call must leave no dead-letter queue behind.
     let mut trial = QueueEdit { dry_run: true, ..edit.clone() };
-    trial.set.remove(keys::DEAD_LETTERS.name());
+    let missing_topic = topic_of(&format!("{name}{DEAD_LETTERS}"));
+    if keys::DEAD_LETTERS.topic(&trial.set) == Some(missing_topic.as_str()) {
+        trial.set.remove(keys::DEAD_LETTERS.name());
+    }
     if !is_new(queues.create_queue(user, trial, 0).await)? {
         return Ok(false);
     }
