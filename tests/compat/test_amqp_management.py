@@ -147,6 +147,22 @@ def test_every_node_lists_and_closes_the_clients_of_all():
             channels[2].connection.sleep(30)
 
 
+def test_connection_of_a_frozen_node_is_not_reported_as_gone():
+    with ExitStack() as cleanup:
+        cluster = Cluster(3)
+        cleanup.callback(cluster.stop)
+        api = Api(cluster.nodes[1]["http"])
+        _client = connect(cluster.nodes[2]["amqp"], heartbeat=0)
+        (listed,) = call(api, "GET", "connections")
+        frozen = cluster.nodes[2]["pid"]
+        os.kill(frozen, signal.SIGSTOP)
+        cleanup.callback(os.kill, frozen, signal.SIGCONT)
+        wait_for(lambda: call(api, "GET", "connections") == [], "the node still counts as running")
+        response = api.open("DELETE", f"/api/connections/{listed['name']}")
+        assert response.status == 503
+        assert b"node 2: it has not answered" in response.read()
+
+
 def test_objects_are_created_and_deleted(api):
     bindings = "bindings/%2F/e/made/q/made"
     assert [call(api, "PUT", f"{it}/%2F/made", {"type": "direct"}) for it in ["exchanges", "queues"] * 2] == [201, 201, 204, 204]

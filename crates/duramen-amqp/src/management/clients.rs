@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use duramen_broker::{Operation, Resource, Session};
+use duramen_broker::{Operation, Peers, Resource, Session};
 use duramen_types::NodeId;
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
@@ -41,9 +41,10 @@ impl Scope {
         }
     }
 
-    fn reaches(&self, node: NodeId) -> bool {
+    /// A node that counts as down may only be frozen, so a connection that it has is not called gone.
+    fn reaches(&self, peers: &Peers, node: NodeId) -> bool {
         match self {
-            Self::All | Self::Host(_) => true,
+            Self::All | Self::Host(_) => peers.is_node_up(node),
             Self::Connection(name) => name.starts_with(&format!("{node}-")),
         }
     }
@@ -106,8 +107,9 @@ impl Call {
     async fn ask(&self, action: Action, scope: Scope) -> Result<Vec<Value>, Failure> {
         let session = &self.request.session;
         let mut items = execute(&self.node, session, action, &scope)?;
-        let (own, mut others) = self.node.broker.peers().node_ids(session)?;
-        others.retain(|node| *node != own && scope.reaches(*node));
+        let peers = self.node.broker.peers();
+        let (own, mut others) = peers.node_ids(session)?;
+        others.retain(|node| *node != own && scope.reaches(peers, *node));
         let question = Bytes::from(json!([action, scope]).to_string());
         let asking = others.into_iter().map(|node| self.ask_node(node, question.clone()));
         items.extend(try_join_all(asking).await?.into_iter().flatten());

@@ -109,8 +109,14 @@ impl Peers {
         self.amqp.get()?.upgrade()
     }
 
-    /// Returns the answer of another node's AMQP listener. There is none if that node is down or lacks
-    /// the listener, or below feature level 14.
+    /// Whether another node is connected.
+    #[must_use]
+    pub fn is_node_up(&self, node: NodeId) -> bool {
+        self.gate.local().is_ok_and(|local| local.host.is_node_up(node))
+    }
+
+    /// Returns the answer of another node's AMQP listener. There is none if that node lacks the
+    /// listener, or below feature level 14.
     ///
     /// # Errors
     /// Returns a [`BrokerError`] if the node does not answer in time.
@@ -121,7 +127,7 @@ impl Peers {
         question: Bytes,
     ) -> Result<Option<Bytes>, BrokerError> {
         let local = self.gate.admit_user(session)?;
-        if local.metadata().level() < FeatureLevel::FOURTEEN || !local.host.is_node_up(node) {
+        if local.metadata().level() < FeatureLevel::FOURTEEN {
             return Ok(None);
         }
         let asking = send(local, node, PeerCall::Amqp(Box::new(session.origin()), question));
