@@ -120,6 +120,20 @@ pub(super) struct Place {
     pub(super) is_trimmed: bool,
 }
 
+impl Place {
+    /// Whether `copies` contains the header and the payload that this frame has in its segment.
+    pub(super) fn is_copied(&self, segment: &[u8], copies: &[u8]) -> bool {
+        let range = self.position + 48..self.position + 120 + self.payload_bytes;
+        let frame = slice(segment, &range);
+        copies.windows(frame.len()).any(|it| it == frame)
+    }
+}
+
+fn slice<'a>(bytes: &'a [u8], range: &Range<u64>) -> &'a [u8] {
+    let index = |position| usize::try_from(position).expect("the file is in memory");
+    &bytes[index(range.start)..index(range.end)]
+}
+
 /// Returns the regions of a file. `frames` are the frames of a segment, and `is_last` tells whether
 /// it is the log's last segment.
 pub(super) fn of_file(path: &Path, bytes: &[u8], frames: &[Place], is_last: bool) -> Vec<Region> {
@@ -171,6 +185,12 @@ pub(super) fn of_journal(path: &Path, bytes: &[u8], hint: &[u8]) -> Vec<Region> 
         }
     }
     regions.all
+}
+
+/// Returns the frames that a journal with these regions must still keep.
+pub(super) fn needed_bodies(regions: &[Region], journal: &[u8]) -> Vec<u8> {
+    let bodies = regions.iter().filter(|it| it.class == "needed-body");
+    bodies.flat_map(|it| slice(journal, &it.range)).copied().collect()
 }
 
 fn name_kind(name: &str) -> &'static str {

@@ -69,6 +69,12 @@ fn regions(disk: &SimDisk) -> Vec<Region> {
     let files = disk.durable_files();
     let paths: Vec<_> = files.keys().cloned().collect();
     let mut regions = Vec::new();
+    let mut journaled = Vec::new();
+    if let Some((path, bytes)) = files.iter().find(|(path, _)| path.ends_with(Journal::FILE)) {
+        let hint = files.get(&path.with_file_name(Journal::HINT_FILE));
+        regions = region::of_journal(path, bytes, hint.map_or(&[], Vec::as_slice));
+        journaled = region::needed_bodies(&regions, bytes);
+    }
     for (path, bytes) in &files {
         let is_segment = path.extension().is_some_and(|extension| extension == "log");
         let later = paths.iter().any(|other| {
@@ -76,15 +82,16 @@ fn regions(disk: &SimDisk) -> Vec<Region> {
         });
         let frames = if is_segment { super::log::frames(disk, path) } else { Vec::new() };
         let mut own = region::of_file(path, bytes, &frames, !later);
-        if is_segment && path.parent().is_some_and(|dir| relies_on_journal(disk, dir)) {
+        if is_segment
+            && frames.iter().all(|frame| frame.is_trimmed || frame.is_copied(bytes, &journaled))
+            && path.parent().is_some_and(|dir| relies_on_journal(disk, dir))
+        {
             own.iter_mut().for_each(Region::allow_second_copy);
         }
         regions.extend(own);
-        if path.ends_with(Journal::FILE) {
-            let hint = files.get(&path.with_file_name(Journal::HINT_FILE));
-            regions.extend(region::of_journal(path, bytes, hint.map_or(&[], Vec::as_slice)));
-        }
     }
+    // A seed picks a region by its place.
+    regions.sort_by(|one, other| one.path.cmp(&other.path));
     regions
 }
 
