@@ -11,6 +11,9 @@ const TARGET: &str = "x86_64-unknown-linux-gnu";
 /// The time that C compilers write into the program: the start of the year 2000.
 const BUILD_TIME: &str = "946684800";
 
+/// Merges equal functions, and puts similar ones side by side, where they compress well.
+const SMALL_LINK: &str = "-Clink-arg=-Wl,--icf=all,--bp-compression-sort=both";
+
 /// Writes the packages to `target/dist`. Returns whether it succeeded.
 pub(crate) fn run(root: &Path) -> bool {
     let Some(program) = given_program().or_else(|| build(root)) else { return false };
@@ -32,9 +35,10 @@ pub(crate) fn build(root: &Path) -> Option<PathBuf> {
     ];
     let mut build = cargo_command(root);
     build
-        .args(["build", "--locked", "--release", "--target", TARGET])
+        .args(["rustc", "--locked", "--release", "--target", TARGET])
         .args(["--config", ".config/dist.toml"])
         .args(["--package", "duramen", "--bin", "duramen"])
+        .args(["--", SMALL_LINK])
         .env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"))
         .env("CFLAGS", format!("-ffile-prefix-map={dependencies}"))
         .env("SOURCE_DATE_EPOCH", BUILD_TIME);
