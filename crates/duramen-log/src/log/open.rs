@@ -101,6 +101,8 @@ impl Log {
         if found.replica != identity.replica {
             return Err(OpenError::WrongReplica { found: found.replica });
         }
+        // A process may have ended between a rename and its sync, even if the log is marked as closed.
+        disk.sync_dir(dir).map_err(OpenError::io("sync the log's directory"))?;
         let place = Place { disk, random, dir, options };
         let mut file = start::load(disk.as_ref(), dir, identity)?;
         if file.reset {

@@ -57,6 +57,24 @@ fn failed_sync_poisons_the_log_permanently() {
 }
 
 #[test]
+fn start_that_an_open_has_found_survives_a_power_cut() {
+    let world = World::new(1);
+    let log = world.create();
+    append(&log, 0..60, 1).unwrap();
+    log.set_committed(at(59));
+    log.close().unwrap();
+    // A trim leaves the log marked as closed.
+    let (log, _) = world.open();
+    world.sim.inject(Fault::new(DiskCall::SyncDir));
+    log.trim_to(start_at(&log, 33)).unwrap_err();
+    drop(log);
+    assert_eq!(world.open().0.start().first_index, at(33));
+    world.sim.crash(CrashMode::KeepNone);
+    world.sim.reopen();
+    assert_eq!(world.open().0.start().first_index, at(33));
+}
+
+#[test]
 fn failed_write_poisons_the_log() {
     let world = World::new(1);
     let log = world.create();

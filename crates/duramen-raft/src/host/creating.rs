@@ -131,8 +131,7 @@ impl NewLog {
             match Log::open(&env.disk, &env.random, path, self.identity, self.options) {
                 Ok((log, _)) => {
                     log.close().map_err(io::Error::other)?;
-                    // The attempt may have ended before this sync.
-                    return env.disk.sync_dir(path).map(|()| false);
+                    return Ok(false);
                 }
                 Err(error @ OpenError::Io { .. }) => return Err(io::Error::other(error)),
                 Err(error) if error.is_newer() || self.has_voted => {
