@@ -173,6 +173,13 @@ fn servicebus_sessions_have_one_owner_and_lose_nothing_under_faults() {
 
 #[test]
 #[ignore = "long"]
+fn servicebus_message_is_due_in_time_although_its_node_has_a_wrong_clock() {
+    let trace = simulate(1, &["--servicebus", "--faults", "clock", "--trace"]);
+    assert!(trace.contains("clock of {") && trace.contains("commit schedule"));
+}
+
+#[test]
+#[ignore = "long"]
 fn cluster_works_beside_a_hung_disk_and_after_its_restore() {
     let branches =
         [Rare::NodeStepsAside, Rare::NodeIsCrowded, Rare::PoolClosesFile, Rare::WindowIsFull];

@@ -29,6 +29,6 @@ impl Call<'_> {
     }
 
     pub(crate) fn after(&self, time: Duration) -> Timestamp {
-        self.env.clock.now().saturating_add_millis(time.as_millis().try_into().unwrap_or(i64::MAX))
+        self.broker.now().saturating_add_millis(time.as_millis().try_into().unwrap_or(i64::MAX))
     }
 }

@@ -79,7 +79,7 @@ impl Call<'_> {
         xml.element("StorageServiceStats", |xml| {
             xml.element("GeoReplication", |xml| {
                 xml.text("Status", "live");
-                xml.text("LastSyncTime", &date(self.env.clock.now()));
+                xml.text("LastSyncTime", &date(self.broker.now()));
             })
         });
         Ok(xml.response(StatusCode::OK))

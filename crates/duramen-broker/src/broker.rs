@@ -12,7 +12,7 @@ use duramen_net::Admission;
 use duramen_net::{ClientMemory, Place, Places, Share};
 use duramen_node::{LocalNode, NodeError, Services};
 use duramen_proto::v1;
-use duramen_types::TopicId;
+use duramen_types::{Timestamp, TopicId};
 
 use crate::access::gate::Gate;
 use crate::admin::Admin;
@@ -142,6 +142,13 @@ impl Broker {
     #[must_use]
     pub fn peers(&self) -> &Peers {
         &self.features.peers
+    }
+
+    /// Returns the cluster's time, in which records are appended. Listeners use it for all but logins,
+    /// so that one wrong clock neither delays, skips nor drops a message.
+    #[must_use]
+    pub fn now(&self) -> Timestamp {
+        self.gate.now()
     }
 
     /// Returns this node's identity for discovery.

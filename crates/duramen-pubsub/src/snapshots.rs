@@ -41,7 +41,7 @@ pub(crate) async fn create(
         let problem = "the subscription's topic was deleted";
         return Err(CallError::new(Code::FailedPrecondition, problem));
     }
-    let (mut offsets, mut oldest) = (Vec::new(), call.node.env.clock.now());
+    let (mut offsets, mut oldest) = (Vec::new(), call.node.broker.now());
     for (_, summary) in partitions {
         let summary = summary?;
         offsets.push(summary.first_offset);
@@ -49,7 +49,7 @@ pub(crate) async fn create(
     }
     let life_ms = i64::try_from(limits::WEEK.as_millis()).unwrap_or(i64::MAX);
     let snapshot = Snapshot { expires_at: oldest.saturating_add_millis(life_ms), offsets, labels };
-    if snapshot.expires_at <= call.node.env.clock.now() {
+    if snapshot.expires_at <= call.node.broker.now() {
         let problem = "the subscription has a message that is older than a week";
         return Err(CallError::new(Code::FailedPrecondition, problem));
     }
@@ -93,7 +93,7 @@ pub(crate) async fn list(
 ) -> Result<v1::ListSnapshotsResponse, CallError> {
     let project = Project::parse(&request.project)?;
     call.refresh().await?;
-    let (topics, now) = (visible_topics(&call)?, call.node.env.clock.now());
+    let (topics, now) = (visible_topics(&call)?, call.node.broker.now());
     let all = topics.iter().flat_map(|topic| stored_names(topic).map(move |name| (name, topic)));
     let all = all.filter(|(name, _)| {
         names::parse(SNAPSHOTS, name).ok().is_none_or(|(own, _)| own == project)
@@ -114,7 +114,7 @@ pub(crate) async fn of_topic(
 ) -> Result<v1::ListTopicSnapshotsResponse, CallError> {
     let (project, topic) = projects::find_fresh::<Topic>(&call, &request.topic).await?;
     let name = &topic.name;
-    let (topic, now) = (topics::find(&call, name)?, call.node.env.clock.now());
+    let (topic, now) = (topics::find(&call, name)?, call.node.broker.now());
     let mut page = Page::new(request.page_size, &request.page_token);
     if topics::may_see_settings(&call, name) {
         for name in stored_names(&topic) {
@@ -144,7 +144,7 @@ async fn store(
     name: &str,
     snapshot: Option<&Snapshot>,
 ) -> Result<(), CallError> {
-    let now = call.node.env.clock.now();
+    let now = call.node.broker.now();
     let expired =
         stored_names(topic).filter(|other| *other != name && current(topic, other, now).is_none());
     let mut edit = TopicEdit {
@@ -169,7 +169,7 @@ pub(crate) async fn find<'a>(call: &Call, path: &'a str) -> Result<Found<'a>, Ca
 }
 
 fn lookup<'a>(call: &Call, path: &'a str) -> Result<Option<Found<'a>>, CallError> {
-    let (now, (_, id)) = (call.node.env.clock.now(), names::parse(SNAPSHOTS, path)?);
+    let (now, (_, id)) = (call.node.broker.now(), names::parse(SNAPSHOTS, path)?);
     let within = |topic: &Arc<Topic>| {
         [path, id]
             .into_iter()

@@ -30,7 +30,7 @@ pub(crate) async fn publish(
     let bytes = request.encoded_len() + request.messages.len() * ID_HEADER_BYTES;
     call.session.writes().admit(bytes).await?;
     let random = &call.node.env.random;
-    let now = call.node.env.clock.now();
+    let now = call.node.broker.now();
     let high = random.next_u64();
     let low = random.next_u64();
     let id = |index| format!("{high:016x}{:016x}", low.wrapping_add(index as u64));

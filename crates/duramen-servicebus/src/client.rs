@@ -99,12 +99,12 @@ impl Client {
     }
 
     pub(crate) fn now(&self) -> Timestamp {
-        self.node.env.clock.now()
+        self.node.broker.now()
     }
 
     /// Returns the session for one call about an entity.
     pub(crate) fn session(&self, path: &str) -> Result<Session, Failure> {
-        lock(&self.logins).session(path, self.now())
+        lock(&self.logins).session(path, self.node.env.clock.now())
     }
 
     /// Whether it has no login.

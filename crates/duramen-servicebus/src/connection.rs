@@ -96,7 +96,7 @@ pub(crate) async fn serve(
 
 /// Completes when the last login has ended. Meanwhile, it rolls old transactions back.
 async fn logged_out(client: &Client) -> Failure {
-    while !lock(&client.logins).have_ended(client.now()) {
+    while !lock(&client.logins).have_ended(client.node.env.clock.now()) {
         sleep(limits::CHECK_INTERVAL).await;
         lock(&client.transactions).expire();
     }

@@ -118,7 +118,7 @@ impl<'a, 'w> Router<'a, 'w> {
         only: Option<&[&Queue]>,
     ) -> Result<(), Failure> {
         let ttl_ms = topic_ttl_ms(&target.topic);
-        let mut record = message.to_record(self.node.env.clock.now(), ttl_ms, target.has_keyed_ids);
+        let mut record = message.to_record(self.node.broker.now(), ttl_ms, target.has_keyed_ids);
         // An action must not choose which value is replaced.
         if target.is_compacted {
             record.key = self.sent_key.clone().map(Bytes::from);

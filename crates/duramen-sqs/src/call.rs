@@ -60,6 +60,6 @@ impl Call {
     }
 
     pub(crate) fn now_ms(&self) -> i64 {
-        self.env.clock.now().as_millis()
+        self.broker.now().as_millis()
     }
 }

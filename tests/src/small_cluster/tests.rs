@@ -1,5 +1,6 @@
 //! Short scenarios on the simulated cluster.
 
+mod clocks;
 mod deletion;
 mod founding;
 mod frozen;

@@ -53,7 +53,7 @@ impl StreamFeed {
         let position = match reading.start {
             Start::At(position) => position,
             Start::Ago(millis) => {
-                Position::Timestamp(client.node.env.clock.now().saturating_add_millis(-millis))
+                Position::Timestamp(client.node.broker.now().saturating_add_millis(-millis))
             }
         };
         let session = client.session();

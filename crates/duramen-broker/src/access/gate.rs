@@ -8,7 +8,7 @@ use duramen_env::{DirLock, Env};
 use duramen_metadata::Topic;
 use duramen_net::Acceptor;
 use duramen_node::{Lifecycle, LocalNode, NodeError, NodeOptions, find_fresh};
-use duramen_types::MetadataIndex;
+use duramen_types::{MetadataIndex, Timestamp};
 
 use super::authorize::{Caller, Guard, Operation, Resource};
 use super::logins::Logins;
@@ -78,6 +78,14 @@ impl Gate {
         self.lifecycle.check_serving()?;
         let serving = self.serving.get().and_then(|serving| serving.downcast_ref());
         Ok(serving.expect("a node starts its services before it registers"))
+    }
+
+    /// Returns the cluster's time, or that of this node's clock while the node does not serve.
+    pub(crate) fn now(&self) -> Timestamp {
+        match self.local() {
+            Ok(local) => local.host.time().now(),
+            Err(_) => self.env.clock.now(),
+        }
     }
 
     /// Authorizes a call and returns the state that serves it. Every operation calls this first.

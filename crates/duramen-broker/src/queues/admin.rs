@@ -345,7 +345,7 @@ impl Queues {
             topics.push((self.gate.open_topic(caller, Operation::Read, name).await?.id, *weight));
         }
         let name = edit.name.clone();
-        let set = duramen_queue::spelling::to_stored(edit.set.clone(), self.gate.env.clock.now())?;
+        let set = duramen_queue::spelling::to_stored(edit.set.clone(), self.gate.now())?;
         let change =
             QueueChange { name, id, topics, set, unset, author: None, holder: edit.holder };
         Ok(QueueChange { author: owners::author(self.gate.local()?, caller, &change), ..change })

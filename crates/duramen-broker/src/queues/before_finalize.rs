@@ -137,7 +137,7 @@ impl Queues {
         let before = recorded(queue);
         let mut after = before.clone();
         after.retain(|node, _| *node != own && !self.absences.is_gone(local, *node));
-        let mut change = change_at(queue, local.env.clock.now());
+        let mut change = change_at(queue, local.host.time().now());
         if here.all > 0 {
             after.insert(own, here);
             change.set.insert(consumers_key(own), format!("{} {}", here.all, here.exclusive));
@@ -197,7 +197,7 @@ impl Queues {
     ) -> Result<(), BrokerError> {
         try_join_all(topics.iter().map(|it| self.set_temporary(it, true))).await?;
         let local = self.gate.local()?;
-        let mut change = change_at(queue, local.env.clock.now());
+        let mut change = change_at(queue, local.host.time().now());
         change.set.insert(DELETING.to_owned(), true.to_string());
         propose(local, &Command::AlterQueue(change)).await?;
         await_applied(local, local.metadata().applied()).await;

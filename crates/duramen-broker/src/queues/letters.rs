@@ -114,7 +114,7 @@ impl<'a> Addresser<'a> {
                     .ok_or(BrokerError::Overloaded)?,
             );
         }
-        let now = local.env.clock.now();
+        let now = local.host.time().now();
         let envelope = if is_delay_queue(&self.queue.name) {
             format.open_due(&letter.record)
         } else {

@@ -206,7 +206,7 @@ impl Queues {
         });
         let Some(lag) = lags.max() else { return Ok(Beginning::Earliest) };
         let lag = i64::try_from(lag.as_millis()).unwrap_or(0);
-        Ok(Beginning::Time(local.env.clock.now().saturating_add_millis(-lag)))
+        Ok(Beginning::Time(local.host.time().now().saturating_add_millis(-lag)))
     }
 
     /// Deletes a queue with its [own topics](Self::delete_with_topics).

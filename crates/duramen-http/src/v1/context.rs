@@ -88,7 +88,7 @@ impl Context {
     }
 
     pub(super) fn time(&self, text: &str) -> Result<Timestamp, ApiError> {
-        Ok(TimeSpec::parse(text).map_err(ApiError::invalid)?.0.resolve(self.shared.env.clock.now()))
+        Ok(TimeSpec::parse(text).map_err(ApiError::invalid)?.0.resolve(self.broker.now()))
     }
 }
 

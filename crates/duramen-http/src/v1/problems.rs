@@ -58,7 +58,7 @@ pub(super) async fn get(context: Context, _: Nothing, _: Nothing) -> Reply<Findi
 async fn transactions(context: &Context) -> Option<Vec<(String, u64)>> {
     let listing = context.broker.transactions().list_transactions(&context.session);
     let listed = tokio::time::timeout(limits::SURVEY_TIMEOUT, listing).await.ok()?.ok()?;
-    let now = context.shared.env.clock.now();
+    let now = context.broker.now();
     Some(
         listed
             .iter()

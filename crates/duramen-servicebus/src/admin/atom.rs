@@ -33,7 +33,7 @@ pub(super) fn error(status: StatusCode, text: &str) -> Response<Bytes> {
 
 impl Call<'_> {
     pub(super) fn now(&self) -> String {
-        time_text(self.node.env.clock.now().as_millis())
+        time_text(self.node.broker.now().as_millis())
     }
 
     /// Clients take names from the title or from the path in the id. `content` is XML.

@@ -89,7 +89,7 @@ impl Search {
 
     fn passes(&self) -> Vec<Pass> {
         let Wanted { since, until, .. } = *self.wanted;
-        let end = until.unwrap_or_else(|| self.context.shared.env.clock.now());
+        let end = until.unwrap_or_else(|| self.context.broker.now());
         let mut passes = Vec::from_iter(until.map(Pass::BeginAt));
         for seconds in PERIODS {
             let start = Some(end.saturating_add_millis(-seconds * 1_000));

@@ -54,7 +54,7 @@ pub(in crate::calls) async fn list(
     };
     let states: BTreeSet<String> = request.state_filters.into_iter().collect();
     let producers: BTreeSet<i64> = request.producer_id_filters.into_iter().collect();
-    let (now, duration) = (context.env.clock.now(), u64::try_from(request.duration_filter).ok());
+    let (now, duration) = (context.broker.now(), u64::try_from(request.duration_filter).ok());
     let mut transaction_states = Vec::new();
     for (id, session) in list.sessions() {
         consume_budget().await;
