@@ -10,7 +10,7 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from botocore.exceptions import ClientError
+from botocore.exceptions import BotoCoreError, ClientError
 from conftest import Cluster
 from old_data.nodes import ADMIN, Nodes
 from old_data.tiered_state import TIER
@@ -395,3 +395,24 @@ def test_node_that_has_missed_the_creation_of_a_queue_drops_no_copy(request):
             os.kill(lagging["pid"], signal.SIGCONT)
         publishing.result()
     assert bodies(queue.take()) == ["kept"]
+
+
+def test_node_that_has_missed_a_subscription_while_it_was_down_confirms_no_message(tmp_path):
+    with Nodes(PROGRAM, tmp_path) as nodes, ThreadPoolExecutor() as pool:
+        # With security, a node serves nothing before it has caught up.
+        nodes.start(security="off")
+        topic = Topic(connect(nodes.address("sqs", 3), service="sns"))
+        nodes.stop([3])
+        queue = Queue(connect(nodes.address("sqs")))
+        connect(nodes.address("sqs"), service="sns").subscribe(TopicArn=topic.arn, Protocol="sqs", Endpoint=queue.arn)
+        nodes.stop([1, 2])
+        starting = pool.submit(nodes.start, [3], security="off")
+        sns = connect(nodes.address("sqs", 3), service="sns", attempts=1)
+
+        def is_refused_for_its_metadata():
+            with pytest.raises((BotoCoreError, ClientError)) as refusal:
+                sns.publish(TopicArn=topic.arn, Message="lost")
+            return "has not caught up" in str(refusal.value)
+
+        wait_for(is_refused_for_its_metadata)
+        starting.result()

@@ -32,12 +32,12 @@ impl Metadata {
         Ok(read(&self.gate.local()?.metadata().state()))
     }
 
-    /// Checks that this node may choose the recipients of a message.
+    /// Waits until this node may choose the recipients of a message. Read the routes only afterwards.
     ///
     /// # Errors
-    /// [`BrokerError::SteppedAside`] if other nodes may have confirmed routes that this one lacks.
-    pub fn check_routes_are_current(&self) -> Result<(), BrokerError> {
-        Ok(self.gate.local()?.check_metadata_is_current()?)
+    /// [`BrokerError`] if other nodes may have confirmed routes that this one lacks.
+    pub async fn await_routes(&self) -> Result<(), BrokerError> {
+        Ok(self.gate.local()?.await_routes().await?)
     }
 
     /// Sets a label of the cluster.

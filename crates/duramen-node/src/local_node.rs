@@ -98,6 +98,8 @@ pub struct LocalNode {
     pub(crate) without_files: AtomicUsize,
     /// When the last refresh of the metadata began.
     pub(crate) refreshed_at: tokio::sync::Mutex<Option<Instant>>,
+    /// Whether the copy of the metadata has caught up since the start.
+    pub(crate) has_new_metadata: AtomicBool,
     /// When `try_catch_up` last gave up.
     pub(crate) gave_up_at: Mutex<Option<Instant>>,
     /// The measurements of the free disk space.
@@ -119,6 +121,7 @@ impl LocalNode {
             free_space: FreeSpace::default(),
             channels: Channels::default(),
             refreshed_at: tokio::sync::Mutex::default(),
+            has_new_metadata: AtomicBool::new(false),
             gave_up_at: Mutex::default(),
             env,
             host,

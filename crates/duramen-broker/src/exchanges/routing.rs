@@ -76,7 +76,7 @@ impl Exchanges {
         message: &dyn Routable,
         work: &mut Work<'_>,
     ) -> Result<Option<Routed>, BrokerError> {
-        self.gate.local()?.check_metadata_is_current()?;
+        self.gate.local()?.await_routes().await?;
         let keys = message.keys();
         let mut router = Router {
             exchanges: self,

@@ -1,5 +1,6 @@
 //! Brings the node's copy of the metadata up to date: a linearizable read.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use duramen_boxed::boxed;
@@ -19,6 +20,22 @@ impl LocalNode {
         match stalled {
             Some(cause) if self.host.has_informed_peer() => Err(MetadataError::SteppedAside(cause)),
             _ => Ok(()),
+        }
+    }
+
+    /// Waits until this node may choose the recipients of a message. After a start, its copy lacks
+    /// what was confirmed while it was down, and a power cut may have set it back further.
+    pub async fn await_routes(&self) -> Result<(), MetadataError> {
+        self.check_metadata_is_current()?;
+        if self.has_new_metadata.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        match catch_up(self).await {
+            Err(MetadataError::Deadline(_)) => {
+                let reason = "this node has not caught up with it since its start".to_owned();
+                Err(MetadataError::Unavailable { reason })
+            }
+            other => other,
         }
     }
 }
@@ -73,6 +90,7 @@ async fn refresh(local: &LocalNode, interval: Duration) -> Result<(), MetadataEr
         let started = Instant::now();
         local.writer.propose_harmless(&Command::MarkFormed(Vec::new())).await?;
         *refreshed_at = Some(started);
+        local.has_new_metadata.store(true, Ordering::Release);
         Ok::<_, MetadataError>(())
     };
     let refreshed = tokio::time::timeout(limits::METADATA_WAIT, Box::pin(refreshing)).await;

@@ -104,7 +104,7 @@ impl<'a> Targets<'a> {
     pub(super) async fn first(&mut self, path: &str) -> Result<Arc<Target>, Failure> {
         let node = self.node;
         node.check_level()?;
-        node.broker.metadata().check_routes_are_current()?;
+        node.broker.metadata().await_routes().await?;
         let name = node.name_of(path);
         if path.is_empty() || path.contains("/$") || name.contains(SUBSCRIPTIONS) {
             return Err(

@@ -29,7 +29,7 @@ struct Delivery {
 }
 
 pub(super) async fn one(call: &Call, request: Request) -> Result<Value, Failure> {
-    let topic = SnsTopic::open(call, &request.topic_arn, Operation::Write).await?;
+    let topic = open(call, &request.topic_arn).await?;
     let message = accept(call, &topic, request.message)?;
     let published = publish(call, &topic, vec![message]).await?;
     Ok(result(published.first().ok_or(BrokerError::UnexpectedAnswer)?))
@@ -37,7 +37,7 @@ pub(super) async fn one(call: &Call, request: Request) -> Result<Value, Failure>
 
 pub(super) async fn batch(call: &Call, request: Request) -> Result<Value, Failure> {
     format::check_entry_ids(&Vec::from_iter(request.entries.iter().map(|it| it.0.clone())))?;
-    let topic = SnsTopic::open(call, &request.topic_arn, Operation::Write).await?;
+    let topic = open(call, &request.topic_arn).await?;
     let mut ids = Vec::new();
     let mut messages = Vec::new();
     let mut failed = Vec::new();
@@ -65,6 +65,12 @@ pub(super) async fn batch(call: &Call, request: Request) -> Result<Value, Failur
     Ok(json!({ "Successful": xml::list(successful), "Failed": xml::list(failed) }))
 }
 
+/// Returns the topic with all subscriptions that have been confirmed.
+async fn open(call: &Call, arn: &str) -> Result<SnsTopic, Failure> {
+    call.broker.metadata().await_routes().await?;
+    SnsTopic::open(call, arn, Operation::Write).await
+}
+
 fn accept(call: &Call, topic: &SnsTopic, sent: SentMessage) -> Result<Message, Failure> {
     Message::new(sent)?.identify(topic, &*call.env.random)
 }
@@ -79,7 +85,6 @@ async fn publish(
     topic: &SnsTopic,
     messages: Vec<Message>,
 ) -> Result<Vec<Message>, Failure> {
-    call.broker.metadata().check_routes_are_current()?;
     if topic.stored.is_restoring() {
         // Its queues may still be missing.
         return Err(Code::ServiceUnavailable.because("the topic is being restored"));
