@@ -3,7 +3,7 @@
 use crate::compat;
 
 /// Each name with its variables and the arguments of `cargo xtask`. `#` stands for a new seed.
-const CAMPAIGNS: [(&str, &str); 35] = [
+const CAMPAIGNS: [(&str, &str); 36] = [
     ("sim-drawn", "sim --stop --seeds 500 --from #000"),
     // Few seeds draw these, or give them as long a time with faults.
     ("sim-records", "sim --stop --records --seeds 300 --from #000"),
@@ -16,6 +16,7 @@ const CAMPAIGNS: [(&str, &str); 35] = [
     ("sim-steps", "sim --stop --steps --seeds 300 --from #000"),
     ("sim-amqp", "sim --stop --amqp --seeds 300 --from #000"),
     ("sim-servicebus", "sim --stop --servicebus --seeds 300 --from #000"),
+    ("sim-clouds", "sim --stop --clouds --seeds 300 --from #000"),
     ("sim-different-nodes", "sim --stop --different-nodes --seeds 300 --from #000"),
     ("sim-mixed", "sim --stop --mixed --seeds 300 --from #000"),
     ("crashpoints", "crashpoints --traces 2 --from #"),
