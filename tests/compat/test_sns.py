@@ -416,3 +416,23 @@ def test_node_that_has_missed_a_subscription_while_it_was_down_confirms_no_messa
 
         wait_for(is_refused_for_its_metadata)
         starting.result()
+
+
+def test_node_that_has_missed_a_subscription_while_it_was_frozen_routes_by_it(request):
+    cluster = Cluster(3)
+    request.addfinalizer(cluster.stop)
+    lagging = cluster.nodes[3]
+    topic, queue = Topic(connect_sns(lagging)), Queue(connect(cluster.nodes[1]["sqs"]))
+    topic.publish("before")
+    with ThreadPoolExecutor() as pool:
+        os.kill(lagging["pid"], signal.SIGSTOP)
+        try:
+            wait_for(lambda: not all(it["alive"] for it in json.loads(run(cluster, "cluster describe --json"))["nodes"]))
+            subscription = dict(TopicArn=topic.arn, Protocol="sqs", Endpoint=queue.arn, Attributes=RAW)
+            connect_sns(cluster.nodes[1]).subscribe(**subscription)
+            publishing = pool.submit(topic.publish, "kept")
+            assert queue.poll(WaitTimeSeconds=1) == []
+        finally:
+            os.kill(lagging["pid"], signal.SIGCONT)
+        publishing.result()
+    assert bodies(queue.take()) == ["kept"]

@@ -96,10 +96,10 @@ pub struct LocalNode {
     pub(crate) unready: watch::Sender<Option<String>>,
     /// Replicas that are not open because the process may not open enough files.
     pub(crate) without_files: AtomicUsize,
-    /// When the last refresh of the metadata began.
-    pub(crate) refreshed_at: tokio::sync::Mutex<Option<Instant>>,
-    /// Whether the copy of the metadata has caught up since the start.
-    pub(crate) has_new_metadata: AtomicBool,
+    /// Held during a refresh of the metadata.
+    pub(crate) refreshing: tokio::sync::Mutex<()>,
+    /// When the last successful refresh began.
+    pub(crate) refreshed_at: Mutex<Option<Instant>>,
     /// When `try_catch_up` last gave up.
     pub(crate) gave_up_at: Mutex<Option<Instant>>,
     /// The measurements of the free disk space.
@@ -120,8 +120,8 @@ impl LocalNode {
             places,
             free_space: FreeSpace::default(),
             channels: Channels::default(),
-            refreshed_at: tokio::sync::Mutex::default(),
-            has_new_metadata: AtomicBool::new(false),
+            refreshing: tokio::sync::Mutex::default(),
+            refreshed_at: Mutex::default(),
             gave_up_at: Mutex::default(),
             env,
             host,

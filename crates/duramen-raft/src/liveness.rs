@@ -18,6 +18,7 @@
 mod attention;
 mod beats;
 mod follower;
+mod freshness;
 mod leader;
 mod source;
 

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::{Arc, RwLock};
+use std::sync::{Arc, Mutex, RwLock};
 
 use duramen_env::panics::poisoned;
 use duramen_log::LogMemory;
 use duramen_proto::internal as pb;
+use tokio::time::Instant;
 
 use crate::group::RaftGroup;
 use crate::host::Changes;
@@ -22,6 +23,8 @@ pub(crate) struct RaftGroups {
     pub(crate) woken: Arc<WakeList>,
     pub(crate) sources: Sources,
     pub(crate) changes: Changes,
+    /// All metadata that was committed before this time is applied here.
+    pub(crate) metadata_as_of: Mutex<Option<Instant>>,
 }
 
 impl RaftGroups {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use duramen_boxed::boxed;
+use duramen_node::limits::ROUTES_AGE_MAX;
 use duramen_node::{Unanswered, choose_node, forward, note_leader, wait_formed};
 use duramen_raft::Sickness;
 use duramen_types::{FeatureLevel, MetadataIndex, NodeId, TopicPartition};
@@ -100,17 +101,32 @@ pub(crate) fn sends_origins(local: &ServingNode) -> bool {
     !local.guard.is_off() && local.metadata().level() >= FeatureLevel::THREE
 }
 
-/// Waits for a limited time until all reachable nodes have the metadata up to an index.
+/// Waits for a limited time until all reachable nodes have the metadata up to an index. Afterwards,
+/// the others route no message without it.
 pub(crate) async fn await_applied(local: &ServingNode, index: MetadataIndex) {
     let own = local.host.identity().node;
     let can_ask = local.metadata().level() >= FeatureLevel::THREE;
     let mut nodes: Vec<NodeId> = local.metadata().state().nodes().map(|node| node.id).collect();
-    nodes.retain(|node| can_ask && *node != own && local.host.is_node_up(*node));
+    nodes.retain(|node| can_ask && *node != own);
     nodes.retain(|node| !local.host.sickness(*node).is_some_and(Sickness::stops_metadata));
-    let others =
-        join_all(nodes.into_iter().map(|node| send(local, node, PeerCall::AwaitApplied(index))));
+    let others = join_all(nodes.into_iter().map(|node| await_applied_at(local, node, index)));
     let all = futures::future::join(others, local.metadata().wait_for(index));
     drop(tokio::time::timeout(limits::APPLIED_WAIT, all).await);
+}
+
+const _: () = assert!(ROUTES_AGE_MAX.as_millis() < limits::APPLIED_WAIT.as_millis());
+
+/// Waits until a node has the metadata up to an index, or is gone for so long that it stops routing.
+async fn await_applied_at(local: &ServingNode, node: NodeId, index: MetadataIndex) {
+    while !local.host.is_node_down_for(node, ROUTES_AGE_MAX) {
+        if local.host.is_node_up(node) {
+            let answer = send(local, node, PeerCall::AwaitApplied(index)).await;
+            if !matches!(answer, Err(Failure::NotLeader(_) | Failure::UnknownOutcome)) {
+                return;
+            }
+        }
+        sleep(limits::FORWARD_RETRY).await;
+    }
 }
 
 /// Like [`send`], but gives up as soon as the node is frozen.

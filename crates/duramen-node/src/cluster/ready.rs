@@ -6,7 +6,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use duramen_raft::{GroupId, RaftGroup};
@@ -132,9 +131,6 @@ impl Check<'_> {
             unserved.metadata =
                 self.could_be_led(&group, voters.iter().map(|id| group.node_of(*id)));
             unserved.behind += usize::from(self.is_behind(&group));
-            if self.replicas.get(&(group.id(), group.replica())) == Some(&CatchUp::Done) {
-                local.has_new_metadata.store(true, Ordering::Release);
-            }
             unserved.retired_voter = group.has_serving_leader()
                 && (!group.is_membership_settled()
                     || voters.iter().any(|id| local.metadata().state().is_retired(*id)));

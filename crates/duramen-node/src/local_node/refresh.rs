@@ -1,6 +1,5 @@
 //! Brings the node's copy of the metadata up to date: a linearizable read.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use duramen_boxed::boxed;
@@ -23,16 +22,19 @@ impl LocalNode {
         }
     }
 
-    /// Waits until this node may choose the recipients of a message. After a start, its copy lacks
-    /// what was confirmed while it was down, and a power cut may have set it back further.
+    /// Waits until this node may choose the recipients of a message. Its copy may lack what was
+    /// confirmed while it was down, frozen or cut off.
     pub async fn await_routes(&self) -> Result<(), MetadataError> {
         self.check_metadata_is_current()?;
-        if self.has_new_metadata.load(Ordering::Acquire) {
+        let is_recent = |as_of: Instant| as_of.elapsed() < limits::ROUTES_AGE_MAX;
+        if self.host.metadata_as_of().is_some_and(is_recent)
+            || lock(&self.refreshed_at).is_some_and(is_recent)
+        {
             return Ok(());
         }
         match catch_up(self).await {
             Err(MetadataError::Deadline(_)) => {
-                let reason = "this node has not caught up with it since its start".to_owned();
+                let reason = "this node has not caught up with it".to_owned();
                 Err(MetadataError::Unavailable { reason })
             }
             other => other,
@@ -79,18 +81,18 @@ async fn refresh(local: &LocalNode, interval: Duration) -> Result<(), MetadataEr
     let arrived = Instant::now();
     let refreshing = async {
         // This wait must not hold the lock, which calls without an interval need too.
-        let last = *local.refreshed_at.lock().await;
+        drop(local.refreshing.lock().await);
+        let last = *lock(&local.refreshed_at);
         if let Some(last) = last.filter(|it| *it <= arrived) {
             tokio::time::sleep_until(last + interval).await;
         }
-        let mut refreshed_at = local.refreshed_at.lock().await;
-        if *refreshed_at > Some(arrived) {
+        let _refreshing = local.refreshing.lock().await;
+        if *lock(&local.refreshed_at) > Some(arrived) {
             return Ok(());
         }
         let started = Instant::now();
         local.writer.propose_harmless(&Command::MarkFormed(Vec::new())).await?;
-        *refreshed_at = Some(started);
-        local.has_new_metadata.store(true, Ordering::Release);
+        *lock(&local.refreshed_at) = Some(started);
         Ok::<_, MetadataError>(())
     };
     let refreshed = tokio::time::timeout(limits::METADATA_WAIT, Box::pin(refreshing)).await;

@@ -1056,6 +1056,9 @@ pub struct BeatReply {
     /// Groups that have refused or ended their cover, with the addresses from the calls.
     #[prost(message, repeated, tag = "3")]
     pub awake: ::prost::alloc::vec::Vec<GroupAddress>,
+    /// One past the last index in the metadata's log. Only its voters send it, from feature level 14.
+    #[prost(uint64, optional, tag = "4")]
+    pub metadata_end: ::core::option::Option<u64>,
 }
 /// The state of the responding node. It is sent on urgent links whenever it changes. Nodes with an
 /// earlier version neither send nor read it.

@@ -265,7 +265,8 @@ fn beats() -> [Frame; 2] {
     };
     let awake: Vec<_> = group.into_iter().collect();
     let beat = pb::Beat { id: 1, seq: 2, awake: awake.clone(), hibernate: vec![hibernate] };
-    [Frame::Beat(beat), Frame::BeatReply(pb::BeatReply { id: 1, lost: false, awake })]
+    let reply = pb::BeatReply { id: 1, lost: false, awake, metadata_end: Some(1) };
+    [Frame::Beat(beat), Frame::BeatReply(reply)]
 }
 
 /// A frame for each kind of call and reply.

@@ -1,6 +1,8 @@
 //! Tells which nodes are sick or catching up.
 
+use duramen_env::panics::lock;
 use duramen_types::NodeId;
+use tokio::time::Instant;
 
 use super::RaftHost;
 use crate::condition::Sickness;
@@ -49,6 +51,13 @@ impl RaftHost {
                 && self.links.health(node).is_some_and(|health| health.has_metadata)
                 && !self.links.sickness(node).is_some_and(Sickness::stops_metadata)
         })
+    }
+
+    /// Returns a time such that this node has applied all metadata that was committed before it.
+    /// Voters of earlier versions do not help to find one.
+    #[must_use]
+    pub fn metadata_as_of(&self) -> Option<Instant> {
+        *lock(&self.groups.metadata_as_of)
     }
 
     /// Waits until this node's sickness differs from `seen`, and returns it.

@@ -2,16 +2,18 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
 
+use duramen_env::panics::lock;
 use duramen_proto::internal as pb;
-use duramen_types::{FeatureLevel, NodeId, ReplicaId};
+use duramen_types::{FeatureLevel, LogIndex, NodeId, ReplicaId};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::time::Instant;
 
+use super::freshness::{Freshness, LogEnd, end_of_voter};
 use super::{Mark, Session};
 use crate::network::Links;
 use crate::registry::RaftGroups;
+use crate::types::GroupId;
 use crate::{limits, wire};
 
 /// The beats of this node. The ticker owns them.
@@ -19,6 +21,7 @@ pub(crate) struct Beats {
     links: Arc<Links>,
     /// The nodes whose link is up.
     peers: BTreeMap<NodeId, Peer>,
+    freshness: Freshness,
 }
 
 struct Peer {
@@ -34,8 +37,8 @@ struct Waiting {
 }
 
 impl Beats {
-    pub(crate) const fn new(links: Arc<Links>) -> Self {
-        Self { links, peers: BTreeMap::new() }
+    pub(crate) fn new(links: Arc<Links>) -> Self {
+        Self { links, peers: BTreeMap::new(), freshness: Freshness::default() }
     }
 
     /// The beats to a node, if it answers them.
@@ -47,16 +50,23 @@ impl Beats {
     /// node has become reachable.
     pub(crate) fn receive(&mut self, groups: &RaftGroups) -> bool {
         let mut has_returned = false;
+        let mut ends = Vec::new();
         self.peers.retain(|node, peer| {
             let was_silent = peer.is_silent();
-            let is_intact =
-                peer.take_answers(groups, |took| self.links.note_round_trip(*node, took)).is_some();
+            let on_answer = |asked_at: Instant, reply: &pb::BeatReply| {
+                self.links.note_round_trip(*node, asked_at.elapsed());
+                if let Some(index) = reply.metadata_end.map(LogIndex::new) {
+                    ends.push((*node, LogEnd { index, asked_at }));
+                }
+            };
+            let is_intact = peer.take_answers(groups, on_answer).is_some();
             if was_silent && !(is_intact && peer.is_silent()) {
                 self.links.set_silent(*node, false);
                 has_returned |= is_intact;
             }
             is_intact
         });
+        self.note_metadata_ends(groups, ends);
         let levels = self.links.levels();
         self.peers.retain(|node, _| levels.contains_key(node));
         for (node, level) in levels {
@@ -68,6 +78,24 @@ impl Beats {
             });
         }
         has_returned
+    }
+
+    /// Compares the applied metadata with the logs of other nodes, and with this node's own.
+    fn note_metadata_ends(&mut self, groups: &RaftGroups, mut ends: Vec<(NodeId, LogEnd)>) {
+        let Some(group) = groups.get(GroupId::Metadata) else { return };
+        let asked_at = Instant::now();
+        if let Some(index) = end_of_voter(&group) {
+            ends.push((self.links.own_node(), LogEnd { index, asked_at }));
+        }
+        let applied_end = group.replica.progress.borrow().applied_end;
+        for (node, end) in ends {
+            self.freshness.note(node, end, applied_end);
+        }
+        // A replica that has just been created knows no voters.
+        if !group.membership().voters.is_empty() {
+            let is_majority = |nodes: &[NodeId]| group.has_majority(|node| nodes.contains(&node));
+            *lock(&groups.metadata_as_of) = self.freshness.as_of(is_majority);
+        }
     }
 
     /// Sends a beat to each node that answers.
@@ -92,7 +120,11 @@ impl Peer {
     }
 
     /// Returns `None` if an answer is lost.
-    fn take_answers(&mut self, groups: &RaftGroups, on_answer: impl Fn(Duration)) -> Option<()> {
+    fn take_answers(
+        &mut self,
+        groups: &RaftGroups,
+        mut on_answer: impl FnMut(Instant, &pb::BeatReply),
+    ) -> Option<()> {
         while let Some(oldest) = self.waiting.front_mut() {
             let reply = match oldest.answer.try_recv() {
                 Err(TryRecvError::Empty) => break,
@@ -106,7 +138,7 @@ impl Peer {
                 }
             }
             self.session.answered(oldest.seq, oldest.sent);
-            on_answer(oldest.sent.elapsed());
+            on_answer(oldest.sent, &reply);
             self.waiting.pop_front();
         }
         Some(())

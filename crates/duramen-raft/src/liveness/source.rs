@@ -5,9 +5,11 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use duramen_env::panics::lock;
 use duramen_proto::internal as pb;
+use duramen_types::LogIndex;
 use tokio::time::Instant;
 
 use super::Mark;
+use super::freshness::end_of_voter;
 use crate::limits;
 use crate::registry::RaftGroups;
 use crate::types::{GroupId, LogId, Vote};
@@ -110,7 +112,7 @@ impl BeatReceiver {
             self.source = Some(source);
         }
         let Some(source) = &self.source else {
-            return pb::BeatReply { id, lost: true, awake: Vec::new() };
+            return pb::BeatReply { id, lost: true, ..pb::BeatReply::default() };
         };
         self.next_seq = beat.seq.saturating_add(1);
         for address in &beat.awake {
@@ -127,7 +129,8 @@ impl BeatReceiver {
             }
         }
         awake.extend(source.answer());
-        pb::BeatReply { id, lost: false, awake }
+        let metadata_end = groups.get(GroupId::Metadata).and_then(|group| end_of_voter(&group));
+        pb::BeatReply { id, lost: false, awake, metadata_end: metadata_end.map(LogIndex::get) }
     }
 
     fn end(&mut self) {

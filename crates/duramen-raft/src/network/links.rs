@@ -63,6 +63,10 @@ impl Links {
         }
     }
 
+    pub(crate) const fn own_node(&self) -> NodeId {
+        self.local.node
+    }
+
     /// Limits the memory for the partitions' unanswered requests to all nodes. Each link for the metadata
     /// has its own window.
     pub(crate) fn set_memory(&self, bytes: usize) {
