@@ -189,6 +189,18 @@ def test_returning_dead_letter_passes_the_rules_although_an_earlier_action_has_m
         assert peek(receiver) == []
 
 
+def test_dead_letter_on_its_way_is_no_transfer_dead_letter(admin, bus, name):
+    admin.create_queue(name)
+    with bus.get_queue_receiver(name) as receiver:
+        for count in range(1, 21):
+            send(bus, name, "bad")
+            receiver.dead_letter_message(*receive(receiver))
+            # The client does not wait for its settlement.
+            answers = (admin.get_queue_runtime_properties(name) for _ in range(10_000))
+            counts = next(it for it in answers if it.active_message_count == 0)
+            assert (counts.dead_letter_message_count, counts.transfer_dead_letter_message_count) == (count, 0)
+
+
 def test_message_that_circles_without_a_receiver_is_kept_as_one_dead_letter(cluster, admin, bus):
     admin.update_queue(admin.create_queue("circle"), forward_to="circle", forward_dead_lettered_messages_to="circle")
     send(bus, "circle", "dizzy")

@@ -148,6 +148,9 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(25);
 /// The pause before such a repetition.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
+/// How long the counts of an entity wait for its dead letters to arrive.
+pub(crate) const COPY_WAIT: Duration = Duration::from_secs(1);
+
 /// How long a link waits at a leader in one call that it cannot cancel.
 pub(crate) const WAIT_SLICE: Duration = Duration::from_secs(1);
 

@@ -7,6 +7,7 @@ use duramen_net::Account;
 use duramen_queue::keys;
 use futures::future::join_all;
 use http::Response;
+use tokio::time::{Instant, sleep};
 
 use super::find::Found;
 use super::target::Page;
@@ -15,7 +16,7 @@ use crate::entity::properties::{Kind, NO_TIME};
 use crate::entity::{DEAD_LETTERS, SUBSCRIPTIONS};
 use crate::error::{Condition, Failure, persist};
 use crate::format::xml::leaf;
-use crate::limits::{PAGE_BYTES_MAX, PARALLEL_COUNTS};
+use crate::limits::{COPY_WAIT, PAGE_BYTES_MAX, PARALLEL_COUNTS, RETRY_PAUSE};
 use crate::rules::format::{Filter, rules};
 
 const COUNTS: &str = "http://schemas.microsoft.com/netservices/2011/06/servicebus";
@@ -27,6 +28,7 @@ pub(super) struct Counts {
     scheduled: u64,
     dead: u64,
     transfer_dead: u64,
+    has_copies_under_way: bool,
     subscriptions: u64,
     sql_filters: u64,
     correlation_filters: u64,
@@ -132,7 +134,7 @@ impl Call<'_> {
     async fn counted(&self, found: &Found) -> Result<String, Failure> {
         let mut counts = Counts::default();
         if let Found::Queue(queue) = found {
-            counts = self.survey(&queue.name).await?;
+            counts = self.survey_at_rest(&queue.name).await?;
             let dead_letters = format!("{}{DEAD_LETTERS}", queue.name);
             if self.look_up(&dead_letters)?.is_some() {
                 let dead = self.survey(&dead_letters).await?;
@@ -159,6 +161,18 @@ impl Call<'_> {
         self.describe(found, &counts)
     }
 
+    /// Waits briefly for dead letters that are on their way. They would count wrongly, or nowhere.
+    async fn survey_at_rest(&self, name: &str) -> Result<Counts, Failure> {
+        let deadline = Instant::now() + COPY_WAIT;
+        loop {
+            let counts = self.survey(name).await?;
+            if !counts.has_copies_under_way || Instant::now() >= deadline {
+                return Ok(counts);
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
     /// A queue counts as empty if the user may not describe it, or if it has just been deleted.
     async fn survey(&self, name: &str) -> Result<Counts, Failure> {
         let mut counts = Counts::default();
@@ -173,6 +187,7 @@ impl Call<'_> {
             counts.active += it.backlog + it.ready + it.leased + it.parked;
             counts.scheduled += it.waiting;
             counts.dead += it.dead;
+            counts.has_copies_under_way |= it.outbox_bytes > 0;
         }
         if counts.scheduled > 0 {
             let deferred = persist(|| self.queues().count_deferred(self.user, name))
