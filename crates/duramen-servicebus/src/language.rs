@@ -140,6 +140,6 @@ impl Sources for Arrival<'_> {
     }
 
     fn new_id(&self) -> String {
-        self.env.new_id()
+        duramen_broker::random_id(&*self.env.random)
     }
 }

@@ -88,7 +88,7 @@ impl Router<'_, '_> {
             if next.is_none() && !self.may_copy(queue, target)? {
                 return Ok(true);
             }
-            let mut evaluation = Evaluation::new(&self.node.env);
+            let mut evaluation = Evaluation::new(self.node);
             let copy = rule.copy(message, &mut evaluation);
             self.hold(copy.memory_bytes).await?;
             self.spend(evaluation.work()).await?;
@@ -102,7 +102,7 @@ impl Router<'_, '_> {
     }
 
     async fn matches(&mut self, rule: &Program, message: &Message) -> Result<bool, Failure> {
-        let mut evaluation = Evaluation::new(&self.node.env);
+        let mut evaluation = Evaluation::new(self.node);
         let matches = rule.matches(message, &mut evaluation);
         self.spend(evaluation.work()).await?;
         Ok(matches)

@@ -3,7 +3,6 @@
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
-use duramen_env::Env;
 use serde_amqp::Value;
 
 use super::parse::{Expression, Property, Statement};
@@ -12,6 +11,7 @@ use super::system::System;
 use crate::format::encode;
 use crate::limits::{LOOKUP_WORK, PROPERTIES_BYTES_MAX, RULE_WORK_MAX, VALUE_BYTES};
 use crate::message::Message;
+use crate::node::Node;
 
 /// The work of a time or a duration, for which the other operand may be parsed in several formats.
 const TIME_WORK: usize = 2_048;
@@ -22,13 +22,13 @@ pub(crate) trait Sources: Sync {
     fn new_id(&self) -> String;
 }
 
-impl Sources for Env {
+impl Sources for Node {
     fn now_ms(&self) -> i64 {
-        self.clock.now().as_millis()
+        self.broker.now().as_millis()
     }
 
     fn new_id(&self) -> String {
-        duramen_broker::random_id(&*self.random)
+        duramen_broker::random_id(&*self.env.random)
     }
 }
 
