@@ -106,7 +106,7 @@ impl Call<'_> {
         // The new receipt, and undoing this call, need the permission to cancel messages.
         self.session.authorize(Operation::Alter, Resource::Queue(name))?;
         let mut record = old.message.record.clone();
-        let (expiry, now) = (message::expires_at(&record), self.broker.now());
+        let (expiry, now) = (message::expires_at(&record), self.broker.agreed_now().await?);
         let ttl = (expiry != NEVER).then(|| Duration::from_millis(expiry.millis_since(now)));
         if ttl == Some(Duration::ZERO) {
             return Err(not_found());

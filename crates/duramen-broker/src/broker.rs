@@ -144,11 +144,26 @@ impl Broker {
         &self.features.peers
     }
 
-    /// Returns the cluster's time, in which records are appended. Listeners use it for all but logins,
-    /// so that one wrong clock neither delays, skips nor drops a message.
+    /// Returns the time to show to clients and to put into records: the cluster's, or that of this
+    /// node's clock until it is known. What delays, skips or drops messages needs [`Self::agreed_now`].
     #[must_use]
     pub fn now(&self) -> Timestamp {
         self.gate.now()
+    }
+
+    /// Returns the cluster's time if it is known.
+    #[must_use]
+    pub fn known_now(&self) -> Option<Timestamp> {
+        self.gate.known_now()
+    }
+
+    /// Returns the cluster's time, which one wrong clock cannot change.
+    ///
+    /// # Errors
+    /// [`BrokerError::Starting`] if no majority of the clocks has agreed on it after a short wait.
+    #[boxed]
+    pub async fn agreed_now(&self) -> Result<Timestamp, BrokerError> {
+        self.gate.agreed_now().await
     }
 
     /// Returns this node's identity for discovery.

@@ -216,6 +216,9 @@ pub const LAG_METRICS_MAX: usize = 20_000;
 /// How long a call at any node waits for its partition to have a leader: several elections.
 pub const LEADER_WAIT: Duration = Duration::from_secs(5);
 
+/// How long a call that needs the time waits until a majority of the clocks has agreed on it.
+pub const CLOCK_AGREEMENT_WAIT: Duration = Duration::from_secs(5);
+
 /// How long a change of permissions waits until the other nodes have applied it.
 pub const APPLIED_WAIT: Duration = Duration::from_secs(2);
 

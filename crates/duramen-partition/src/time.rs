@@ -106,6 +106,13 @@ impl ClusterTime {
         known.origin.filter(|_| known.is_confirmed).map(|origin| self.since(origin))
     }
 
+    /// Returns the cluster's time. Until it is known, returns the latest time that may be it, so that
+    /// one wrong clock makes nothing expire early.
+    #[must_use]
+    pub fn at_latest(&self) -> Timestamp {
+        self.append_time(Timestamp::MIN, true)
+    }
+
     /// Whether a majority of the clocks has agreed since this node started.
     #[must_use]
     pub fn is_known(&self) -> bool {

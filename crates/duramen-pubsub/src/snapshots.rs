@@ -31,7 +31,8 @@ pub(crate) async fn create(
     let name = if call.level() >= FeatureLevel::TEN { &request.name } else { id };
     reject_used(&[("tags", !request.tags.is_empty())])?;
     let labels = labels::encode(&request.labels)?.unwrap_or_default();
-    if lookup(&call, &request.name)?.is_some() {
+    let now = call.node.broker.agreed_now().await?;
+    if lookup(&call, &request.name, now)?.is_some() {
         let problem = format_args!("snapshot {name:?} already exists");
         return Err(CallError::new(Code::AlreadyExists, problem));
     }
@@ -41,7 +42,7 @@ pub(crate) async fn create(
         let problem = "the subscription's topic was deleted";
         return Err(CallError::new(Code::FailedPrecondition, problem));
     }
-    let (mut offsets, mut oldest) = (Vec::new(), call.node.broker.now());
+    let (mut offsets, mut oldest) = (Vec::new(), now);
     for (_, summary) in partitions {
         let summary = summary?;
         offsets.push(summary.first_offset);
@@ -49,7 +50,7 @@ pub(crate) async fn create(
     }
     let life_ms = i64::try_from(limits::WEEK.as_millis()).unwrap_or(i64::MAX);
     let snapshot = Snapshot { expires_at: oldest.saturating_add_millis(life_ms), offsets, labels };
-    if snapshot.expires_at <= call.node.broker.now() {
+    if snapshot.expires_at <= now {
         let problem = "the subscription has a message that is older than a week";
         return Err(CallError::new(Code::FailedPrecondition, problem));
     }
@@ -93,7 +94,8 @@ pub(crate) async fn list(
 ) -> Result<v1::ListSnapshotsResponse, CallError> {
     let project = Project::parse(&request.project)?;
     call.refresh().await?;
-    let (topics, now) = (visible_topics(&call)?, call.node.broker.now());
+    let now = call.node.broker.agreed_now().await?;
+    let topics = visible_topics(&call)?;
     let all = topics.iter().flat_map(|topic| stored_names(topic).map(move |name| (name, topic)));
     let all = all.filter(|(name, _)| {
         names::parse(SNAPSHOTS, name).ok().is_none_or(|(own, _)| own == project)
@@ -114,7 +116,8 @@ pub(crate) async fn of_topic(
 ) -> Result<v1::ListTopicSnapshotsResponse, CallError> {
     let (project, topic) = projects::find_fresh::<Topic>(&call, &request.topic).await?;
     let name = &topic.name;
-    let (topic, now) = (topics::find(&call, name)?, call.node.broker.now());
+    let now = call.node.broker.agreed_now().await?;
+    let topic = topics::find(&call, name)?;
     let mut page = Page::new(request.page_size, &request.page_token);
     if topics::may_see_settings(&call, name) {
         for name in stored_names(&topic) {
@@ -144,7 +147,7 @@ async fn store(
     name: &str,
     snapshot: Option<&Snapshot>,
 ) -> Result<(), CallError> {
-    let now = call.node.broker.now();
+    let now = call.node.broker.agreed_now().await?;
     let expired =
         stored_names(topic).filter(|other| *other != name && current(topic, other, now).is_none());
     let mut edit = TopicEdit {
@@ -165,11 +168,12 @@ type Found<'a> = (Arc<Topic>, &'a str, Snapshot);
 
 pub(crate) async fn find<'a>(call: &Call, path: &'a str) -> Result<Found<'a>, CallError> {
     call.refresh().await?;
-    lookup(call, path)?.ok_or_else(|| CallError::not_found(path))
+    let now = call.node.broker.agreed_now().await?;
+    lookup(call, path, now)?.ok_or_else(|| CallError::not_found(path))
 }
 
-fn lookup<'a>(call: &Call, path: &'a str) -> Result<Option<Found<'a>>, CallError> {
-    let (now, (_, id)) = (call.node.broker.now(), names::parse(SNAPSHOTS, path)?);
+fn lookup<'a>(call: &Call, path: &'a str, now: Timestamp) -> Result<Option<Found<'a>>, CallError> {
+    let (_, id) = names::parse(SNAPSHOTS, path)?;
     let within = |topic: &Arc<Topic>| {
         [path, id]
             .into_iter()

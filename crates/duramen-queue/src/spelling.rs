@@ -27,6 +27,15 @@ pub fn durations<'a>(key: &str, value: &'a str) -> Vec<&'a str> {
     Vec::from_iter(is_duration.then(|| value.trim()))
 }
 
+/// Whether the stored spelling of the settings depends on the current time.
+#[must_use]
+pub fn has_relative_start(settings: &BTreeMap<String, String>) -> bool {
+    let Some(start) = settings.get(START.name()) else { return false };
+    start.len() <= SETTING_BYTES_MAX
+        && crate::policy::start(start.trim()).is_none()
+        && TimeSpec::parse(start).is_ok_and(|(time, _)| !matches!(time, TimeSpec::At(_)))
+}
+
 /// Converts settings to their stored spelling. What has it already, or is invalid, stays as it is.
 ///
 /// # Errors

@@ -19,7 +19,7 @@ use crate::error::Failure;
 use crate::format::Budget;
 use crate::limits::VALUES_MAX;
 use crate::memory;
-use crate::message::{Message, Payload, recipients};
+use crate::message::{Message, Payload, SCHEDULED, recipients};
 use crate::node::Node;
 use crate::work::Work;
 
@@ -118,6 +118,9 @@ impl<'a, 'w> Router<'a, 'w> {
         only: Option<&[&Queue]>,
     ) -> Result<(), Failure> {
         let ttl_ms = topic_ttl_ms(&target.topic);
+        if message.annotation(SCHEDULED).is_some() {
+            self.node.broker.agreed_now().await?;
+        }
         let mut record = message.to_record(self.node.broker.now(), ttl_ms, target.has_keyed_ids);
         // An action must not choose which value is replaced.
         if target.is_compacted {

@@ -93,7 +93,8 @@ impl Node {
         let mut wait = limits::EXPIRY_INTERVAL;
         loop {
             let page = self.broker.queues().peek(session, queue.name(), request.clone()).await?;
-            let (now, mut expired) = (self.broker.now(), 0);
+            let Some(now) = self.broker.known_now() else { return Ok(wait) };
+            let mut expired = 0;
             for record in page.messages.into_iter().map(|it| it.record) {
                 let message = Message::from_record(&record, queue.name(), String::new);
                 match expiry(queue, &message, &record) {

@@ -53,7 +53,8 @@ impl StreamFeed {
         let position = match reading.start {
             Start::At(position) => position,
             Start::Ago(millis) => {
-                Position::Timestamp(client.node.broker.now().saturating_add_millis(-millis))
+                let now = client.node.broker.agreed_now().await?;
+                Position::Timestamp(now.saturating_add_millis(-millis))
             }
         };
         let session = client.session();

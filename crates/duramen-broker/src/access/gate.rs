@@ -8,13 +8,15 @@ use duramen_env::{DirLock, Env};
 use duramen_metadata::Topic;
 use duramen_net::Acceptor;
 use duramen_node::{Lifecycle, LocalNode, NodeError, NodeOptions, find_fresh};
-use duramen_types::{MetadataIndex, Timestamp};
+use duramen_types::{FeatureLevel, MetadataIndex, Timestamp};
+use tokio::time::{Instant, sleep};
 
 use super::authorize::{Caller, Guard, Operation, Resource};
 use super::logins::Logins;
 use super::serving_node::{ServingNode, shown};
 use super::turns::Turns;
 use crate::error::BrokerError;
+use crate::limits;
 
 /// Admits the calls of all listeners.
 #[derive(Debug)]
@@ -85,6 +87,34 @@ impl Gate {
         match self.local() {
             Ok(local) => local.host.time().now(),
             Err(_) => self.env.clock.now(),
+        }
+    }
+
+    /// Returns the cluster's time, if a majority of the clocks has agreed since this node's start.
+    pub(crate) fn known_now(&self) -> Option<Timestamp> {
+        let local = self.local().ok()?;
+        // The nodes of the first release do not tell their time.
+        let may_agree = local.metadata().level() > FeatureLevel::BASE;
+        if may_agree && !local.host.time().is_known() {
+            return None;
+        }
+        Some(local.host.time().now())
+    }
+
+    /// Waits for a limited time until the cluster's time is known, and returns it.
+    pub(crate) async fn agreed_now(&self) -> Result<Timestamp, BrokerError> {
+        let deadline = Instant::now() + limits::CLOCK_AGREEMENT_WAIT;
+        loop {
+            self.local()?;
+            if let Some(now) = self.known_now() {
+                return Ok(now);
+            }
+            if Instant::now() >= deadline {
+                let reason = "this call needs the time, and no majority of the nodes' clocks has \
+                              agreed on it yet: start the missing nodes, or correct the clocks";
+                return Err(BrokerError::Starting { reason: reason.to_owned() });
+            }
+            sleep(limits::FORWARD_RETRY).await;
         }
     }
 

@@ -345,6 +345,9 @@ impl Queues {
             topics.push((self.gate.open_topic(caller, Operation::Read, name).await?.id, *weight));
         }
         let name = edit.name.clone();
+        if duramen_queue::spelling::has_relative_start(&edit.set) {
+            self.gate.agreed_now().await?;
+        }
         let set = duramen_queue::spelling::to_stored(edit.set.clone(), self.gate.now())?;
         let change =
             QueueChange { name, id, topics, set, unset, author: None, holder: edit.holder };

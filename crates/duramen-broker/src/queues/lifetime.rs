@@ -90,7 +90,7 @@ pub(super) fn note_definition(local: &ServingNode, before: &Queue, change: &mut 
     let has_timeout = before.lifetime().idle_timeout.is_some()
         || [keys::IDLE_TIMEOUT.name(), EXPIRES].iter().any(|key| change.set.contains_key(*key));
     if has_timeout {
-        let (key, now) = keys::USED_AT.with(local.host.time().now().as_millis());
+        let (key, now) = keys::USED_AT.with(local.host.time().at_latest().as_millis());
         change.set.entry(key).or_insert(now);
     }
 }
@@ -261,7 +261,7 @@ impl OpenQueue<'_> {
         usage: Option<Usage>,
         condition: Condition,
     ) -> Result<(), BrokerError> {
-        let now = self.local.host.time().now();
+        let now = self.local.host.time().at_latest();
         let command = if self.local.metadata().level() >= FeatureLevel::FOURTEEN {
             command(&self.queue, condition, LifetimeStep::Use(now, usage))
         } else {

@@ -136,7 +136,8 @@ impl Queues {
                 None => {}
             }
         }
-        edit.set.extend([keys::START.with(self.start_of_queue(&edit.name, &existing)?)]);
+        let start = self.start_of_queue(&edit.name, &existing).await?;
+        edit.set.extend([keys::START.with(start)]);
         edit.has_new_topics = existing.is_empty();
         let edit = QueueEdit { topics, dry_run: false, owns_topics, ..edit };
         is_new(self.create_queue(session, edit, 0).await)
@@ -195,18 +196,24 @@ impl Queues {
     ///
     /// Other clients can publish as soon as the queue is in the metadata. With `latest`, the queue
     /// would skip the messages that are stored before its ledgers begin.
-    fn start_of_queue(&self, queue: &str, existing: &[&str]) -> Result<Beginning, BrokerError> {
-        let local = self.gate.local()?;
-        let state = local.metadata().state();
+    async fn start_of_queue(
+        &self,
+        queue: &str,
+        existing: &[&str],
+    ) -> Result<Beginning, BrokerError> {
+        if existing.is_empty() {
+            return Ok(Beginning::Earliest);
+        }
+        let now = self.gate.agreed_now().await?;
+        let state = self.gate.local()?.metadata().state();
         // Another client may be creating the same queue.
         let is_own = |name| state.topic(name).is_none_or(|topic| is_topic_of(topic, queue));
         let lags = existing.iter().map(|name| match is_own(name) {
             true => limits::QUEUE_CLOCK_LAG,
             false => Duration::ZERO,
         });
-        let Some(lag) = lags.max() else { return Ok(Beginning::Earliest) };
-        let lag = i64::try_from(lag.as_millis()).unwrap_or(0);
-        Ok(Beginning::Time(local.host.time().now().saturating_add_millis(-lag)))
+        let lag = i64::try_from(lags.max().unwrap_or_default().as_millis()).unwrap_or(0);
+        Ok(Beginning::Time(now.saturating_add_millis(-lag)))
     }
 
     /// Deletes a queue with its [own topics](Self::delete_with_topics).

@@ -226,7 +226,8 @@ impl<'a> Reaper<'a> {
         }
         let (idle, timeout) =
             OpenQueue::own(self.queues, self.local, Arc::clone(queue)).idle_time()?;
-        let is_idle = idle > timeout.saturating_add(timeout / 4)
+        let is_idle = self.local.host.time().is_known()
+            && idle > timeout.saturating_add(timeout / 4)
             && called_ago > timeout
             && quiet >= timeout.min(limits::IDLE_OBSERVATION);
         is_idle.then_some(Reason::Idle(timeout))

@@ -87,8 +87,21 @@ impl Context {
         value.ok_or_else(|| ApiError::invalid(format_args!("invalid {name} in the path")))
     }
 
-    pub(super) fn time(&self, text: &str) -> Result<Timestamp, ApiError> {
-        Ok(TimeSpec::parse(text).map_err(ApiError::invalid)?.0.resolve(self.broker.now()))
+    pub(super) async fn time(&self, text: &str) -> Result<Timestamp, ApiError> {
+        match TimeSpec::parse(text).map_err(ApiError::invalid)?.0 {
+            TimeSpec::At(time) => Ok(time),
+            relative => Ok(relative.resolve(self.broker.agreed_now().await?)),
+        }
+    }
+
+    pub(super) async fn optional_time(
+        &self,
+        text: Option<&str>,
+    ) -> Result<Option<Timestamp>, ApiError> {
+        match text {
+            Some(text) => Ok(Some(self.time(text).await?)),
+            None => Ok(None),
+        }
     }
 }
 

@@ -88,7 +88,7 @@ async fn find(
             .await;
     }
     if let Some(time) = &question.time {
-        return by_time(context, topic, &partitions, context.time(time)?).await;
+        return by_time(context, topic, &partitions, context.time(time).await?).await;
     }
     let (partition, offset) = match (question.offset, &partitions[..]) {
         (Some(offset), [partition]) => (*partition, offset),

@@ -81,7 +81,7 @@ pub(super) async fn read(context: Context, mut query: ReadQuery, _: Nothing) -> 
     let is_events = header(ACCEPT.as_str()).is_some_and(|it| it.contains("text/event-stream"));
     query.position = header("last-event-id").map(str::to_owned).or(query.position);
     let stop = query.stop()?;
-    let search = query.search(&context)?;
+    let search = query.search(&context).await?;
     let topic = open_topic(&context)?;
     let partitions = match &query.partition {
         Some(text) => parse_partitions(text),
@@ -136,11 +136,11 @@ pub(super) async fn read(context: Context, mut query: ReadQuery, _: Nothing) -> 
 }
 
 impl ReadQuery {
-    fn search(&self, context: &Context) -> Reply<Search> {
+    async fn search(&self, context: &Context) -> Reply<Search> {
         let form = if self.readable { Form::Readable } else { Form::Underlying };
         let mut search = Search::new(self.key.clone(), self.filter.as_deref(), form)?;
-        let time = |text: Option<&str>| text.map(|text| context.time(text)).transpose();
-        (search.since, search.until) = (time(self.since.as_deref())?, time(self.until.as_deref())?);
+        search.since = context.optional_time(self.since.as_deref()).await?;
+        search.until = context.optional_time(self.until.as_deref()).await?;
         if search.until.is_some() && search.since > search.until {
             return Err(ApiError::invalid("the end time (until) is before the start (since)"));
         }

@@ -145,7 +145,9 @@ async fn plan(context: &Context, name: &str, to: &Target, scope: &Reset) -> Repl
     let (target, position) = match to {
         Target::Earliest => (reset::Target::Located, Position::First),
         Target::Latest => (reset::Target::Located, Position::Last(0)),
-        Target::Time(time) => (reset::Target::Located, Position::Timestamp(context.time(time)?)),
+        Target::Time(time) => {
+            (reset::Target::Located, Position::Timestamp(context.time(time).await?))
+        }
         Target::Offset(offset) => (reset::Target::Offset(Offset::new(*offset)), Position::First),
         Target::Shift(by) => (reset::Target::Shift(*by), Position::First),
     };

@@ -70,8 +70,8 @@ pub(super) async fn get(context: Context, query: TraceQuery, _: Nothing) -> Repl
     within("the length of id", Some(query.id.len()), limits::TRACE_TEXT_BYTES)?;
     let seconds = within("seconds", query.seconds, limits::SEARCH_SECONDS_MAX)?;
     let bytes_max = within("max_bytes", query.max_bytes, u64::MAX)?;
-    let since = query.since.as_deref().map(|text| context.time(text)).transpose()?;
-    let until = query.until.as_deref().map(|text| context.time(text)).transpose()?;
+    let since = context.optional_time(query.since.as_deref()).await?;
+    let until = context.optional_time(query.until.as_deref()).await?;
     if until.is_some() && since > until {
         return Err(ApiError::invalid("the end time (until) is before the start (since)"));
     }

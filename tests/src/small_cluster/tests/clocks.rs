@@ -13,21 +13,56 @@ fn queue_that_starts_now_does_not_start_in_the_future_of_a_wrong_clock() {
         while !admin.describe_cluster().await?.nodes.iter().all(|it| it.clock_ahead_ms.is_some()) {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        machines[&1].set_ahead_ms(3_600_000);
-        let request = v1::ChangeQueueRequest {
-            queue: "jobs".to_owned(),
-            topics: vec![v1::QueueTopic { topic: TOPIC.to_owned(), weight: 1 }],
-            set: [("start".to_owned(), "now".to_owned())].into(),
-            ..Default::default()
-        };
-        let mut node = QueueServiceClient::new(Channel::new(&env, "node1:7650"));
-        let queue = node.create_queue(request).await?.into_inner();
-        let start = queue.settings.iter().find(|it| it.name == "start").ok_or("no start")?;
-        assert!(start.value.starts_with("2026-01-01T00:00:"), "{}", start.value);
+        machines[&3].set_ahead_ms(3_600_000);
+        let start = create_at_third_node(&env, "now").await?;
+        assert!(start.starts_with("2026-01-01T00:00:"), "{start}");
         Ok::<_, SimError>(())
     };
     sim.client("client", async {
         Box::pin(scenario).await.map_err(|error| error.to_string().into())
     });
     sim.run().unwrap();
+}
+
+#[test]
+fn queue_starts_now_only_when_a_majority_has_agreed_on_the_time() {
+    let (mut sim, machines) = build(1, Duration::from_millis(1), Duration::from_secs(120), 0);
+    sim.client("setup", async {
+        Box::pin(set_up(1)).await.map(drop).map_err(|error| error.to_string().into())
+    });
+    sim.run().unwrap();
+    sim.crash(name(2));
+    machines[&3].set_ahead_ms(3_600_000);
+    sim.bounce(name(3));
+    sim.client("disputed", async {
+        let (env, _) = connect(1, |_| {}).await;
+        while !create_at_third_node(&env, "now").await.unwrap_err().contains("clocks") {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        assert_eq!(create_at_third_node(&env, "earliest").await?, "earliest");
+        Ok(())
+    });
+    sim.run().unwrap();
+    sim.bounce(name(2));
+    sim.client("agreed", async {
+        let (env, _) = connect(1, |_| {}).await;
+        let start = create_at_third_node(&env, "now").await?;
+        assert!(start.starts_with("2026-01-01T00:0"), "{start}");
+        Ok(())
+    });
+    sim.run().unwrap();
+}
+
+/// Creates a queue that is named after its start. Returns the stored start.
+async fn create_at_third_node(env: &Env, start: &str) -> Result<String, String> {
+    let request = v1::ChangeQueueRequest {
+        queue: start.to_owned(),
+        topics: vec![v1::QueueTopic { topic: TOPIC.to_owned(), weight: 1 }],
+        set: [("start".to_owned(), start.to_owned())].into(),
+        ..Default::default()
+    };
+    let mut node = QueueServiceClient::new(Channel::new(env, "node3:7650"));
+    let queue = node.create_queue(request).await.map_err(|error| error.to_string())?;
+    let mut settings = queue.into_inner().settings.into_iter();
+    Ok(settings.find(|it| it.name == "start").unwrap().value)
 }
