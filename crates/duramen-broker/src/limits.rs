@@ -219,8 +219,15 @@ pub const LEADER_WAIT: Duration = Duration::from_secs(5);
 /// How long a call that needs the time waits until a majority of the clocks has agreed on it.
 pub const CLOCK_AGREEMENT_WAIT: Duration = Duration::from_secs(5);
 
-/// How long a change of permissions waits until the other nodes have applied it.
+/// How long a change of permissions or routes waits until the other nodes have applied it.
 pub const APPLIED_WAIT: Duration = Duration::from_secs(2);
+
+// Within this time, a node learns that the others cannot reach it, and its routes become too old.
+const _: () = assert!(
+    duramen_raft::limits::HEALTH_INTERVAL.as_millis()
+        + duramen_node::limits::ROUTES_AGE_MAX.as_millis()
+        < APPLIED_WAIT.as_millis()
+);
 
 /// Longest delay of a request by its caller's quota. With a longer debt, it is rejected. It is half
 /// of the SDK's shortest timeout.

@@ -128,8 +128,7 @@ pub const LEADER_CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Leaders that a node remembers from redirects. It forgets all of them when there are more.
 pub const LEADERS_REMEMBERED: usize = 100_000;
 
-/// A node routes messages only by metadata that it knows to be younger. So a change of routes need
-/// wait no longer for a node that does not answer.
+/// Maximum age of the metadata by which a node routes messages.
 pub const ROUTES_AGE_MAX: Duration = Duration::from_millis(1_500);
 
 /// Shortest time between two refreshes of the metadata because of unknown names.

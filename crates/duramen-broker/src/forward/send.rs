@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use duramen_boxed::boxed;
-use duramen_node::limits::ROUTES_AGE_MAX;
 use duramen_node::{Unanswered, choose_node, forward, note_leader, wait_formed};
 use duramen_raft::Sickness;
 use duramen_types::{FeatureLevel, MetadataIndex, NodeId, TopicPartition};
@@ -101,8 +100,8 @@ pub(crate) fn sends_origins(local: &ServingNode) -> bool {
     !local.guard.is_off() && local.metadata().level() >= FeatureLevel::THREE
 }
 
-/// Waits for a limited time until all reachable nodes have the metadata up to an index. Afterwards,
-/// the others route no message without it.
+/// Waits for a limited time until all nodes have the metadata up to an index, or have stopped routing
+/// messages.
 pub(crate) async fn await_applied(local: &ServingNode, index: MetadataIndex) {
     let own = local.host.identity().node;
     let can_ask = local.metadata().level() >= FeatureLevel::THREE;
@@ -114,11 +113,12 @@ pub(crate) async fn await_applied(local: &ServingNode, index: MetadataIndex) {
     drop(tokio::time::timeout(limits::APPLIED_WAIT, all).await);
 }
 
-const _: () = assert!(ROUTES_AGE_MAX.as_millis() < limits::APPLIED_WAIT.as_millis());
-
-/// Waits until a node has the metadata up to an index, or is gone for so long that it stops routing.
+/// Waits until a node has the metadata up to an index, or no node has reached it for so long that it
+/// has stopped routing.
 async fn await_applied_at(local: &ServingNode, node: NodeId, index: MetadataIndex) {
-    while !local.host.is_node_down_for(node, ROUTES_AGE_MAX) {
+    while !local.host.is_node_down_for(node, limits::APPLIED_WAIT)
+        || local.host.is_reached_by_peer(node)
+    {
         if local.host.is_node_up(node) {
             let answer = send(local, node, PeerCall::AwaitApplied(index)).await;
             if !matches!(answer, Err(Failure::NotLeader(_) | Failure::UnknownOutcome)) {

@@ -1056,7 +1056,8 @@ pub struct BeatReply {
     /// Groups that have refused or ended their cover, with the addresses from the calls.
     #[prost(message, repeated, tag = "3")]
     pub awake: ::prost::alloc::vec::Vec<GroupAddress>,
-    /// One past the last index in the metadata's log. Only its voters send it, from feature level 14.
+    /// One past the last index in the metadata's log. Only its voters send it. Absent from nodes
+    /// below feature level 14.
     #[prost(uint64, optional, tag = "4")]
     pub metadata_end: ::core::option::Option<u64>,
 }

@@ -53,6 +53,16 @@ impl RaftHost {
         })
     }
 
+    /// Whether a third node that answers reports that it reaches `node`.
+    #[must_use]
+    pub fn is_reached_by_peer(&self, node: NodeId) -> bool {
+        self.links.nodes().into_iter().any(|peer| {
+            peer != node
+                && self.links.answers(peer)
+                && self.links.reports_unreachable(peer, node) == Some(false)
+        })
+    }
+
     /// Returns a time such that this node has applied all metadata that was committed before it.
     /// Voters of earlier versions do not help to find one.
     #[must_use]

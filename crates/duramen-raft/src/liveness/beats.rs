@@ -83,9 +83,12 @@ impl Beats {
     /// Compares the applied metadata with the logs of other nodes, and with this node's own.
     fn note_metadata_ends(&mut self, groups: &RaftGroups, mut ends: Vec<(NodeId, LogEnd)>) {
         let Some(group) = groups.get(GroupId::Metadata) else { return };
+        let own = self.links.own_node();
+        // A node that cannot call this one does not wait for it before it confirms a change.
+        ends.retain(|(node, _)| self.links.reports_unreachable(*node, own) != Some(true));
         let asked_at = Instant::now();
         if let Some(index) = end_of_voter(&group) {
-            ends.push((self.links.own_node(), LogEnd { index, asked_at }));
+            ends.push((own, LogEnd { index, asked_at }));
         }
         let applied_end = group.replica.progress.borrow().applied_end;
         for (node, end) in ends {

@@ -25,14 +25,14 @@ struct KnownLog {
     awaited: Option<LogEnd>,
 }
 
-/// The end of a log, no earlier than at a certain time.
+/// The end of a voter's log, read at or after `asked_at`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LogEnd {
     pub(crate) index: LogIndex,
     pub(crate) asked_at: Instant,
 }
 
-/// Returns what a replica tells other nodes. A wiped node must not speak for its former replica.
+/// Returns the end of the log if this replica is a voter. A wiped node's empty log must not count.
 pub(crate) fn end_of_voter(group: &RaftGroup) -> Option<LogIndex> {
     let is_voter = group.membership().voters.contains(&group.replica());
     is_voter.then(|| group.log_end())

@@ -278,6 +278,11 @@ impl Links {
         self.lock().get(&node)?.urgent.health()
     }
 
+    /// Whether `reporter` says that `node` does not answer it; `None` if it reports nothing.
+    pub(crate) fn reports_unreachable(&self, reporter: NodeId, node: NodeId) -> Option<bool> {
+        Some(self.health(reporter)?.unreachable.contains(&node.get()))
+    }
+
     /// Why another node has stepped aside, if it can be reached.
     pub(crate) fn sickness(&self, node: NodeId) -> Option<Sickness> {
         Sickness::from_wire(self.health(node)?.sickness())
