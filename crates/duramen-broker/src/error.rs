@@ -100,6 +100,8 @@ pub enum BrokerError {
     #[error("this node has stepped aside: {0}")]
     SteppedAside(Sickness),
     /// The metadata group is not available.
+    #[error("could not route the message: this node has not caught up with the metadata")]
+    RoutesUnknown,
     #[error("could not change the metadata: {reason}")]
     MetadataUnavailable {
         /// The reason.
@@ -338,6 +340,7 @@ impl BrokerError {
             | Self::Restoring
             | Self::StreamReplaced
             | Self::Tier { .. }
+            | Self::RoutesUnknown
             | Self::MetadataUnavailable { .. }
             | Self::UnknownOutcome
             | Self::SteppedAside(_)
@@ -399,6 +402,7 @@ impl BrokerError {
             | Self::Tier { .. }
             | Self::StreamReplaced
             | Self::SteppedAside(_)
+            | Self::RoutesUnknown
             | Self::MetadataUnavailable { .. } => limits::NO_LEADER_RETRY,
             Self::Throttled(delay) => *delay,
             Self::DiskFull | Self::TooManyProducers | Self::TooManyConnections { .. } => {
@@ -429,6 +433,7 @@ impl From<MetadataError> for BrokerError {
             MetadataError::ShuttingDown => Self::ShuttingDown,
             MetadataError::Unavailable { reason } => Self::MetadataUnavailable { reason },
             MetadataError::SteppedAside(cause) => Self::SteppedAside(cause),
+            MetadataError::Behind => Self::RoutesUnknown,
             MetadataError::Deadline(time) => Self::Deadline(time),
             MetadataError::UnissuedProducer { id } => Self::UnissuedProducer { id },
             MetadataError::Plan(error) => error.into(),

@@ -100,6 +100,8 @@ pub struct LocalNode {
     pub(crate) refreshing: tokio::sync::Mutex<()>,
     /// When the last successful refresh began.
     pub(crate) refreshed_at: Mutex<Option<Instant>>,
+    /// When a message last waited for the metadata in vain.
+    pub(crate) routing_failed_at: Mutex<Option<Instant>>,
     /// When `try_catch_up` last gave up.
     pub(crate) gave_up_at: Mutex<Option<Instant>>,
     /// The measurements of the free disk space.
@@ -122,6 +124,7 @@ impl LocalNode {
             channels: Channels::default(),
             refreshing: tokio::sync::Mutex::default(),
             refreshed_at: Mutex::default(),
+            routing_failed_at: Mutex::default(),
             gave_up_at: Mutex::default(),
             env,
             host,

@@ -37,6 +37,7 @@ impl BrokerError {
             | Self::StreamReplaced
             | Self::UnissuedProducer { .. }
             | Self::SteppedAside(_)
+            | Self::RoutesUnknown
             | Self::MetadataUnavailable { .. } => ErrorCode::Unavailable,
             Self::ShuttingDown => ErrorCode::ShuttingDown,
             Self::InvalidRequest { .. }

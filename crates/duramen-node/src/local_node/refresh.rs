@@ -32,10 +32,14 @@ impl LocalNode {
         {
             return Ok(());
         }
+        // A batch of messages must not wait for each of them.
+        if lock(&self.routing_failed_at).is_some_and(is_recent) {
+            return Err(MetadataError::Behind);
+        }
         match catch_up(self).await {
-            Err(MetadataError::Deadline(_)) => {
-                let reason = "this node has not caught up with it".to_owned();
-                Err(MetadataError::Unavailable { reason })
+            Err(MetadataError::Deadline(_) | MetadataError::Unavailable { .. }) => {
+                *lock(&self.routing_failed_at) = Some(Instant::now());
+                Err(MetadataError::Behind)
             }
             other => other,
         }
@@ -80,9 +84,10 @@ pub async fn try_catch_up(local: &LocalNode) {
 async fn refresh(local: &LocalNode, interval: Duration) -> Result<(), MetadataError> {
     let arrived = Instant::now();
     let refreshing = async {
-        // This wait must not hold the lock, which calls without an interval need too.
+        // The interval counts from a refresh that is running.
         drop(local.refreshing.lock().await);
         let last = *lock(&local.refreshed_at);
+        // This wait must not hold the lock, which calls without an interval need too.
         if let Some(last) = last.filter(|it| *it <= arrived) {
             tokio::time::sleep_until(last + interval).await;
         }

@@ -21,6 +21,9 @@ pub enum MetadataError {
     /// This node's copy stands still.
     #[error("this node has stepped aside: {0}")]
     SteppedAside(Sickness),
+    /// The node's copy may be too old to route messages by.
+    #[error("this node has not caught up with the metadata")]
+    Behind,
     /// The node could not catch up in time.
     #[error("timed out after {}ms", .0.as_millis())]
     Deadline(Duration),
