@@ -32,6 +32,14 @@ impl Metadata {
         Ok(read(&self.gate.local()?.metadata().state()))
     }
 
+    /// Checks that this node's copy does not stand still.
+    ///
+    /// # Errors
+    /// [`BrokerError::SteppedAside`] if another node would give a better answer.
+    pub fn check_is_current(&self) -> Result<(), BrokerError> {
+        Ok(self.gate.local()?.check_metadata_is_current()?)
+    }
+
     /// Waits until this node may choose the recipients of a message. Read the routes only afterwards.
     ///
     /// # Errors

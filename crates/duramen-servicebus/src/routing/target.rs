@@ -104,7 +104,12 @@ impl<'a> Targets<'a> {
     pub(super) async fn first(&mut self, path: &str) -> Result<Arc<Target>, Failure> {
         let node = self.node;
         node.check_level()?;
-        node.broker.metadata().await_routes().await?;
+        if self.is_direct {
+            // The subscriptions choose their messages themselves.
+            node.broker.metadata().check_is_current()?;
+        } else {
+            node.broker.metadata().await_routes().await?;
+        }
         let name = node.name_of(path);
         if path.is_empty() || path.contains("/$") || name.contains(SUBSCRIPTIONS) {
             return Err(
