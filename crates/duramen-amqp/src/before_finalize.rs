@@ -42,7 +42,7 @@ impl Node {
             return Some(DeadCause::Failed);
         }
         let end = expiry(queue, message, &it.record)?;
-        (end <= self.broker.known_now()?).then_some(DeadCause::Expired)
+        (end <= self.broker.try_agreed_now()?).then_some(DeadCause::Expired)
     }
 
     /// Stores the copy of a rejected message. The record is read again, so that unacknowledged

@@ -145,7 +145,7 @@ impl Broker {
     }
 
     /// Returns the time to show to clients and to put into records: the cluster's, or that of this
-    /// node's clock until it is known. What delays, skips or drops messages needs [`Self::agreed_now`].
+    /// node's clock until it is known. Use [`Self::agreed_now`] to delay, skip or drop messages.
     #[must_use]
     pub fn now(&self) -> Timestamp {
         self.gate.now()
@@ -153,8 +153,8 @@ impl Broker {
 
     /// Returns the cluster's time if it is known.
     #[must_use]
-    pub fn known_now(&self) -> Option<Timestamp> {
-        self.gate.known_now()
+    pub fn try_agreed_now(&self) -> Option<Timestamp> {
+        self.gate.try_agreed_now()
     }
 
     /// Returns the cluster's time, which one wrong clock cannot change.

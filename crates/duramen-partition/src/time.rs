@@ -106,8 +106,8 @@ impl ClusterTime {
         known.origin.filter(|_| known.is_confirmed).map(|origin| self.since(origin))
     }
 
-    /// Returns the cluster's time. Until it is known, returns the latest time that may be it, so that
-    /// one wrong clock makes nothing expire early.
+    /// Returns the cluster's time. Until it is known, returns the later of this node's clock and the
+    /// latest median, so that one wrong clock makes nothing expire early.
     #[must_use]
     pub fn at_latest(&self) -> Timestamp {
         self.append_time(Timestamp::MIN, true)

@@ -39,7 +39,8 @@ pub(crate) async fn create(
     }
     fit_retention(call, &topic.name, &mut changes)?;
     complete(call, &wanted, &Settings::new(), &mut changes).await?;
-    changes.insert(CREATED, Some(call.node.broker.now().as_millis().to_string()));
+    let now = call.node.broker.agreed_now().await?;
+    changes.insert(CREATED, Some(now.as_millis().to_string()));
     let queue =
         projects::create(call, &wanted.name, labels::split(changes).0, |name, set| async move {
             if set.contains_key(PUSH_ENDPOINT) {

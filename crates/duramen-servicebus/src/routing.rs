@@ -118,10 +118,11 @@ impl<'a, 'w> Router<'a, 'w> {
         only: Option<&[&Queue]>,
     ) -> Result<(), Failure> {
         let ttl_ms = topic_ttl_ms(&target.topic);
-        if message.annotation(SCHEDULED).is_some() {
-            self.node.broker.agreed_now().await?;
-        }
-        let mut record = message.to_record(self.node.broker.now(), ttl_ms, target.has_keyed_ids);
+        let now = match message.annotation(SCHEDULED) {
+            Some(_) => self.node.broker.agreed_now().await?,
+            None => self.node.broker.now(),
+        };
+        let mut record = message.to_record(now, ttl_ms, target.has_keyed_ids);
         // An action must not choose which value is replaced.
         if target.is_compacted {
             record.key = self.sent_key.clone().map(Bytes::from);

@@ -93,7 +93,7 @@ impl Node {
         let mut wait = limits::EXPIRY_INTERVAL;
         loop {
             let page = self.broker.queues().peek(session, queue.name(), request.clone()).await?;
-            let Some(now) = self.broker.known_now() else { return Ok(wait) };
+            let Some(now) = self.broker.try_agreed_now() else { return Ok(wait) };
             let mut expired = 0;
             for record in page.messages.into_iter().map(|it| it.record) {
                 let message = Message::from_record(&record, queue.name(), String::new);

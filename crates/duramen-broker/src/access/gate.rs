@@ -91,7 +91,7 @@ impl Gate {
     }
 
     /// Returns the cluster's time, if a majority of the clocks has agreed since this node's start.
-    pub(crate) fn known_now(&self) -> Option<Timestamp> {
+    pub(crate) fn try_agreed_now(&self) -> Option<Timestamp> {
         let local = self.local().ok()?;
         // The nodes of the first release do not tell their time.
         let may_agree = local.metadata().level() > FeatureLevel::BASE;
@@ -106,7 +106,7 @@ impl Gate {
         let deadline = Instant::now() + limits::CLOCK_AGREEMENT_WAIT;
         loop {
             self.local()?;
-            if let Some(now) = self.known_now() {
+            if let Some(now) = self.try_agreed_now() {
                 return Ok(now);
             }
             if Instant::now() >= deadline {

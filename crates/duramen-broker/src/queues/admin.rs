@@ -345,10 +345,12 @@ impl Queues {
             topics.push((self.gate.open_topic(caller, Operation::Read, name).await?.id, *weight));
         }
         let name = edit.name.clone();
-        if duramen_queue::spelling::has_relative_start(&edit.set) {
-            self.gate.agreed_now().await?;
-        }
-        let set = duramen_queue::spelling::to_stored(edit.set.clone(), self.gate.now())?;
+        let now = if duramen_queue::spelling::has_relative_start(&edit.set) {
+            self.gate.agreed_now().await?
+        } else {
+            self.gate.now()
+        };
+        let set = duramen_queue::spelling::to_stored(edit.set.clone(), now)?;
         let change =
             QueueChange { name, id, topics, set, unset, author: None, holder: edit.holder };
         Ok(QueueChange { author: owners::author(self.gate.local()?, caller, &change), ..change })

@@ -88,7 +88,11 @@ impl Context {
     }
 
     pub(super) async fn time(&self, text: &str) -> Result<Timestamp, ApiError> {
-        match TimeSpec::parse(text).map_err(ApiError::invalid)?.0 {
+        self.resolve(TimeSpec::parse(text).map_err(ApiError::invalid)?.0).await
+    }
+
+    pub(super) async fn resolve(&self, time: TimeSpec) -> Result<Timestamp, ApiError> {
+        match time {
             TimeSpec::At(time) => Ok(time),
             relative => Ok(relative.resolve(self.broker.agreed_now().await?)),
         }

@@ -23,9 +23,7 @@ pub(super) struct TimeJson {
 
 pub(super) async fn get(context: Context, query: TimeQuery, _: Nothing) -> Reply<TimeJson> {
     Ok(match TimeSpec::parse(&query.text) {
-        Ok((time, note)) => {
-            TimeJson { time: Some(time.resolve(context.broker.now()).as_millis()), note }
-        }
+        Ok((time, note)) => TimeJson { time: Some(context.resolve(time).await?.as_millis()), note },
         Err(reason) => TimeJson { time: None, note: Some(reason) },
     })
 }

@@ -66,3 +66,26 @@ async fn create_at_third_node(env: &Env, start: &str) -> Result<String, String> 
     let mut settings = queue.into_inner().settings.into_iter();
     Ok(settings.find(|it| it.name == "start").unwrap().value)
 }
+
+#[test]
+fn idle_queue_outlives_clocks_that_are_ahead_and_disagree() {
+    let (mut sim, machines) = build(1, Duration::from_millis(5), Duration::from_secs(300), 0);
+    sim.client("setup", async {
+        let (_, client) = Box::pin(set_up(1)).await.unwrap();
+        let change = QueueChange::default().topic(TOPIC).set("idle.timeout", "1d");
+        client.queue("jobs").create(change).await?;
+        Ok(())
+    });
+    sim.run().unwrap();
+    for (node, days) in [(1, 10), (2, 20), (3, 30)] {
+        machines[&node].set_ahead_ms(days * 86_400_000);
+        sim.bounce(name(node));
+    }
+    sim.client("later", async {
+        tokio::time::sleep(2 * duramen_broker::limits::IDLE_OBSERVATION).await;
+        let (_, client) = connect(1, |_| {}).await;
+        client.queue("jobs").describe().await?;
+        Ok(())
+    });
+    sim.run().unwrap();
+}
