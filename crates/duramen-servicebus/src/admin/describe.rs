@@ -28,7 +28,7 @@ pub(super) struct Counts {
     scheduled: u64,
     dead: u64,
     transfer_dead: u64,
-    has_copies_under_way: bool,
+    has_outputs_in_flight: bool,
     subscriptions: u64,
     sql_filters: u64,
     correlation_filters: u64,
@@ -161,12 +161,12 @@ impl Call<'_> {
         self.describe(found, &counts)
     }
 
-    /// Waits briefly for dead letters that are on their way. They would count wrongly, or nowhere.
+    /// Waits briefly for dead letters in flight, which would be missed or count as transfer dead letters.
     async fn survey_at_rest(&self, name: &str) -> Result<Counts, Failure> {
         let deadline = Instant::now() + COPY_WAIT;
         loop {
             let counts = self.survey(name).await?;
-            if !counts.has_copies_under_way || Instant::now() >= deadline {
+            if !counts.has_outputs_in_flight || Instant::now() >= deadline {
                 return Ok(counts);
             }
             sleep(RETRY_PAUSE).await;
@@ -187,7 +187,7 @@ impl Call<'_> {
             counts.active += it.backlog + it.ready + it.leased + it.parked;
             counts.scheduled += it.waiting;
             counts.dead += it.dead;
-            counts.has_copies_under_way |= it.outbox_bytes > 0;
+            counts.has_outputs_in_flight |= it.outbox_bytes > 0;
         }
         if counts.scheduled > 0 {
             let deferred = persist(|| self.queues().count_deferred(self.user, name))
