@@ -99,9 +99,10 @@ pub enum BrokerError {
     /// This node is sick, and another one should be asked.
     #[error("this node has stepped aside: {0}")]
     SteppedAside(Sickness),
-    /// The metadata group is not available.
+    /// This node's copy of the metadata may lack a new subscriber.
     #[error("could not route the message: this node has not caught up with the metadata")]
     RoutesUnknown,
+    /// The metadata group is not available.
     #[error("could not change the metadata: {reason}")]
     MetadataUnavailable {
         /// The reason.

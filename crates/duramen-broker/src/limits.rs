@@ -224,8 +224,7 @@ pub const APPLIED_WAIT: Duration = Duration::from_secs(2);
 
 // Within this time, a node learns that the others cannot reach it, and its routes become too old.
 const _: () = assert!(
-    duramen_raft::limits::HEALTH_INTERVAL.as_millis()
-        + duramen_node::limits::ROUTES_AGE_MAX.as_millis()
+    duramen_raft::limits::HEALTH_INTERVAL.as_millis() + ROUTES_AGE_MAX.as_millis()
         < APPLIED_WAIT.as_millis()
 );
 
