@@ -11,7 +11,19 @@ use super::Router;
 use super::target::Target;
 use crate::error::Failure;
 use crate::message::Message;
+use crate::node::Node;
+use crate::rules::evaluate::Sources;
 use crate::rules::{Evaluation, Program, Rules, format};
+
+impl Sources for Node {
+    fn now_ms(&self) -> i64 {
+        self.broker.now().as_millis()
+    }
+
+    fn new_id(&self) -> String {
+        duramen_broker::random_id(&*self.env.random)
+    }
+}
 
 impl Router<'_, '_> {
     pub(super) async fn add(

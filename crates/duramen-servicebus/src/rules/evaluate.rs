@@ -11,7 +11,6 @@ use super::system::System;
 use crate::format::encode;
 use crate::limits::{LOOKUP_WORK, PROPERTIES_BYTES_MAX, RULE_WORK_MAX, VALUE_BYTES};
 use crate::message::Message;
-use crate::node::Node;
 
 /// The work of a time or a duration, for which the other operand may be parsed in several formats.
 const TIME_WORK: usize = 2_048;
@@ -20,16 +19,6 @@ const TIME_WORK: usize = 2_048;
 pub(crate) trait Sources: Sync {
     fn now_ms(&self) -> i64;
     fn new_id(&self) -> String;
-}
-
-impl Sources for Node {
-    fn now_ms(&self) -> i64 {
-        self.broker.now().as_millis()
-    }
-
-    fn new_id(&self) -> String {
-        duramen_broker::random_id(&*self.env.random)
-    }
 }
 
 /// Sources that always give the same values.
