@@ -8,16 +8,15 @@ import subprocess
 import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
 
 import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 from conftest import Cluster
 from old_data.nodes import ADMIN, Nodes
 from old_data.tiered_state import TIER
-from one_way import Relay
 from protocols.sqs import connect
 from secured import PATIENCE, PROGRAM, wait_for
+from sick.network import Proxy
 from signing import create_key, kill_leader, run
 from test_existing_topics import metadata_index
 from test_old_data import unpack
@@ -441,19 +440,21 @@ def test_node_that_has_missed_a_subscription_while_it_was_frozen_routes_by_it(re
 
 
 def test_node_that_the_others_cannot_call_confirms_no_message_without_a_new_subscription(tmp_path):
-    with Nodes(PROGRAM, tmp_path) as nodes, closing(Relay(nodes.address("peer", 3))) as relay:
+    with Nodes(PROGRAM, tmp_path) as nodes:
+        host, port = nodes.address("peer", 3).split(":")
+        proxy = Proxy((host, 0), (host, int(port)))
         nodes.start([1, 2], security="off")
-        nodes.start([3], options=f"--advertise-peer {relay.address}", security="off")
+        nodes.start([3], options=f"--advertise-peer {host}:{proxy.listener.getsockname()[1]}", security="off")
         topic, queue = Topic(connect(nodes.address("sqs"), service="sns")), Queue(connect(nodes.address("sqs")))
         sns = connect(nodes.address("sqs", 3), service="sns", attempts=1)
         sns.publish(TopicArn=topic.arn, Message="before")
-        relay.close()
-        assert queue.poll(WaitTimeSeconds=1) == []
-        topic.subscribe(queue, **RAW)
-        try:
-            sns.publish(TopicArn=topic.arn, Message="kept")
-        except ClientError as refusal:
-            assert "metadata" in str(refusal) or "stepped aside" in str(refusal)
-        else:
-            # The leader of the metadata needs no calls from the others.
-            assert bodies(queue.poll(WaitTimeSeconds=10)) == ["kept"]
+        with proxy.refusing():
+            assert queue.poll(WaitTimeSeconds=1) == []
+            topic.subscribe(queue, **RAW)
+            try:
+                sns.publish(TopicArn=topic.arn, Message="kept")
+            except ClientError as refusal:
+                assert "metadata" in str(refusal) or "stepped aside" in str(refusal)
+            else:
+                # The leader of the metadata needs no calls from the others.
+                assert bodies(queue.poll(WaitTimeSeconds=10)) == ["kept"]
