@@ -377,6 +377,21 @@ def test_subscription_of_a_deleted_queue_costs_few_changes_of_the_metadata(clust
     assert kept.counts() == [40, 0, 0]
 
 
+def publish_after_missed_change(cluster, topic, queue, change):
+    """Makes a change while the third node is frozen. A message for the topic awaits that node when it resumes."""
+    lagging = cluster.nodes[3]
+    with ThreadPoolExecutor() as pool:
+        os.kill(lagging["pid"], signal.SIGSTOP)
+        try:
+            wait_for(lambda: not all(it["alive"] for it in json.loads(run(cluster, "cluster describe --json"))["nodes"]))
+            change()
+            publishing = pool.submit(topic.publish, "kept")
+            assert queue.poll(WaitTimeSeconds=1) == []
+        finally:
+            os.kill(lagging["pid"], signal.SIGCONT)
+        publishing.result()
+
+
 def test_node_that_has_missed_the_creation_of_a_queue_drops_no_copy(request):
     cluster = Cluster(3)
     request.addfinalizer(cluster.stop)
@@ -385,16 +400,7 @@ def test_node_that_has_missed_the_creation_of_a_queue_drops_no_copy(request):
     topic.subscribe(queue, **RAW)
     queue.delete_queue()
     topic.publish("dropped")
-    with ThreadPoolExecutor() as pool:
-        os.kill(lagging["pid"], signal.SIGSTOP)
-        try:
-            wait_for(lambda: not all(it["alive"] for it in json.loads(run(cluster, "cluster describe --json"))["nodes"]))
-            sqs.create_queue(QueueName=queue.name)
-            publishing = pool.submit(topic.publish, "kept")
-            assert queue.poll(WaitTimeSeconds=1) == []
-        finally:
-            os.kill(lagging["pid"], signal.SIGCONT)
-        publishing.result()
+    publish_after_missed_change(cluster, topic, queue, lambda: sqs.create_queue(QueueName=queue.name))
     assert bodies(queue.take()) == ["kept"]
 
 
@@ -425,17 +431,8 @@ def test_node_that_has_missed_a_subscription_while_it_was_frozen_routes_by_it(re
     lagging = cluster.nodes[3]
     topic, queue = Topic(connect_sns(lagging)), Queue(connect(cluster.nodes[1]["sqs"]))
     topic.publish("before")
-    with ThreadPoolExecutor() as pool:
-        os.kill(lagging["pid"], signal.SIGSTOP)
-        try:
-            wait_for(lambda: not all(it["alive"] for it in json.loads(run(cluster, "cluster describe --json"))["nodes"]))
-            subscription = dict(TopicArn=topic.arn, Protocol="sqs", Endpoint=queue.arn, Attributes=RAW)
-            connect_sns(cluster.nodes[1]).subscribe(**subscription)
-            publishing = pool.submit(topic.publish, "kept")
-            assert queue.poll(WaitTimeSeconds=1) == []
-        finally:
-            os.kill(lagging["pid"], signal.SIGCONT)
-        publishing.result()
+    subscription = dict(TopicArn=topic.arn, Protocol="sqs", Endpoint=queue.arn, Attributes=RAW)
+    publish_after_missed_change(cluster, topic, queue, lambda: connect_sns(cluster.nodes[1]).subscribe(**subscription))
     assert bodies(queue.take()) == ["kept"]
 
 
