@@ -15,8 +15,7 @@ from conftest import Cluster
 from old_data.nodes import ADMIN, Nodes
 from old_data.tiered_state import TIER
 from protocols.sqs import connect
-from secured import PATIENCE, PROGRAM, wait_for
-from sick.network import Proxy
+from secured import PATIENCE, PROGRAM, freeze, wait_for
 from signing import create_key, kill_leader, run
 from test_existing_topics import metadata_index
 from test_old_data import unpack
@@ -381,7 +380,7 @@ def publish_after_missed_change(cluster, topic, queue, change):
     """Makes a change while the third node is frozen. A message for the topic awaits that node when it resumes."""
     lagging = cluster.nodes[3]
     with ThreadPoolExecutor() as pool:
-        os.kill(lagging["pid"], signal.SIGSTOP)
+        freeze(lagging["pid"])
         try:
             wait_for(lambda: not all(it["alive"] for it in json.loads(run(cluster, "cluster describe --json"))["nodes"]))
             change()
@@ -434,24 +433,3 @@ def test_node_that_has_missed_a_subscription_while_it_was_frozen_routes_by_it(re
     subscription = dict(TopicArn=topic.arn, Protocol="sqs", Endpoint=queue.arn, Attributes=RAW)
     publish_after_missed_change(cluster, topic, queue, lambda: connect_sns(cluster.nodes[1]).subscribe(**subscription))
     assert bodies(queue.take()) == ["kept"]
-
-
-def test_node_that_the_others_cannot_call_confirms_no_message_without_a_new_subscription(tmp_path):
-    with Nodes(PROGRAM, tmp_path) as nodes:
-        host, port = nodes.address("peer", 3).split(":")
-        proxy = Proxy((host, 0), (host, int(port)))
-        nodes.start([1, 2], security="off")
-        nodes.start([3], options=f"--advertise-peer {host}:{proxy.listener.getsockname()[1]}", security="off")
-        topic, queue = Topic(connect(nodes.address("sqs"), service="sns")), Queue(connect(nodes.address("sqs")))
-        sns = connect(nodes.address("sqs", 3), service="sns", attempts=1)
-        sns.publish(TopicArn=topic.arn, Message="before")
-        with proxy.refusing():
-            assert queue.poll(WaitTimeSeconds=1) == []
-            topic.subscribe(queue, **RAW)
-            try:
-                sns.publish(TopicArn=topic.arn, Message="kept")
-            except ClientError as refusal:
-                assert "metadata" in str(refusal) or "stepped aside" in str(refusal)
-            else:
-                # The leader of the metadata needs no calls from the others.
-                assert bodies(queue.poll(WaitTimeSeconds=10)) == ["kept"]

@@ -1,0 +1,46 @@
+"""A node that the others cannot call still reaches them. It must not take messages by the metadata that it had."""
+
+from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+
+import grpc
+import pika
+import pytest
+from azure.servicebus import ServiceBusMessage
+from azure.servicebus.exceptions import ServiceBusError
+from botocore.exceptions import ClientError
+from old_data.later_state import bus_address
+from old_data.nodes import Nodes
+from protocols.sqs import connect
+from secured import PROGRAM, wait_for
+from servicebus_helpers import admin_client, bus_client, peek, without_client_pauses  # noqa: F401
+from sick.network import Proxy
+from test_sns import RAW, Topic
+from test_sqs import Queue, bodies
+
+
+@pytest.fixture
+def nodes(tmp_path):
+    """Three nodes. The others call the third one through `nodes.proxy`."""
+    with Nodes(PROGRAM, tmp_path) as nodes:
+        host, port = nodes.address("peer", 3).split(":")
+        nodes.proxy = Proxy((host, 0), (host, int(port)))
+        nodes.start([1, 2], security="off")
+        nodes.start([3], options=f"--advertise-peer {host}:{nodes.proxy.listener.getsockname()[1]}", security="off")
+        yield nodes
+
+
+def test_sns_confirms_no_message_without_a_new_subscription(nodes):
+    topic, queue = Topic(connect(nodes.address("sqs"), service="sns")), Queue(connect(nodes.address("sqs")))
+    sns = connect(nodes.address("sqs", 3), service="sns", attempts=1)
+    sns.publish(TopicArn=topic.arn, Message="before")
+    with nodes.proxy.refusing():
+        assert queue.poll(WaitTimeSeconds=1) == []
+        topic.subscribe(queue, **RAW)
+        try:
+            sns.publish(TopicArn=topic.arn, Message="kept")
+        except ClientError as refusal:
+            assert "metadata" in str(refusal) or "stepped aside" in str(refusal)
+        else:
+            # The leader of the metadata needs no calls from the others.
+            assert bodies(queue.poll(WaitTimeSeconds=10)) == ["kept"]
