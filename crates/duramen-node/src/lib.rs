@@ -32,6 +32,7 @@ pub use leadership::bounds;
 pub use leadership::successors::is_caught_up;
 pub use leadership::transfer::{ask_to_lead, hand_over, lead};
 pub use lifecycle::{Lifecycle, NotServing, StartServices};
+pub use local_node::failed_wait::FailedWait;
 pub use local_node::free_space::FreeSpace;
 pub use local_node::open_replica::{Attachments, OpenReplica};
 pub use local_node::refresh::{catch_up, find_fresh, try_catch_up, wait_formed};

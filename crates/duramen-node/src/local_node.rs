@@ -3,6 +3,7 @@
 
 pub(crate) mod channels;
 mod claim;
+pub(crate) mod failed_wait;
 pub(crate) mod free_space;
 pub(crate) mod open_replica;
 mod peers;
@@ -26,6 +27,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::channels::Channels;
+use self::failed_wait::FailedWait;
 use self::free_space::FreeSpace;
 use self::replicas::LocalReplicas;
 use crate::files;
@@ -101,9 +103,9 @@ pub struct LocalNode {
     /// When the last successful refresh began.
     pub(crate) refreshed_at: Mutex<Option<Instant>>,
     /// When a message last waited for the metadata in vain.
-    pub(crate) routing_failed_at: Mutex<Option<Instant>>,
+    pub(crate) failed_routing: FailedWait,
     /// When `try_catch_up` last gave up.
-    pub(crate) gave_up_at: Mutex<Option<Instant>>,
+    pub(crate) failed_catch_up: FailedWait,
     /// The measurements of the free disk space.
     pub free_space: FreeSpace,
     pub(crate) channels: Channels,
@@ -124,8 +126,8 @@ impl LocalNode {
             channels: Channels::default(),
             refreshing: tokio::sync::Mutex::default(),
             refreshed_at: Mutex::default(),
-            routing_failed_at: Mutex::default(),
-            gave_up_at: Mutex::default(),
+            failed_routing: FailedWait::default(),
+            failed_catch_up: FailedWait::default(),
             env,
             host,
             writer,

@@ -33,12 +33,12 @@ impl LocalNode {
             return Ok(());
         }
         // A batch of messages must not wait for each of them.
-        if lock(&self.routing_failed_at).is_some_and(is_recent) {
+        if self.failed_routing.is_within(limits::ROUTES_AGE_MAX) {
             return Err(MetadataError::Behind);
         }
         match catch_up(self).await {
             Err(MetadataError::Deadline(_) | MetadataError::Unavailable { .. }) => {
-                *lock(&self.routing_failed_at) = Some(Instant::now());
+                self.failed_routing.note();
                 Err(MetadataError::Behind)
             }
             other => other,
@@ -71,11 +71,11 @@ pub async fn catch_up(local: &LocalNode) -> Result<(), MetadataError> {
 #[boxed]
 pub async fn try_catch_up(local: &LocalNode) {
     // A request with many names must not wait for each of them.
-    if lock(&local.gave_up_at).is_some_and(|it| it.elapsed() < limits::TAKEN_NAME_WAIT) {
+    if local.failed_catch_up.is_within(limits::TAKEN_NAME_WAIT) {
         return;
     }
     if tokio::time::timeout(limits::TAKEN_NAME_WAIT, catch_up(local)).await.is_err() {
-        *lock(&local.gave_up_at) = Some(Instant::now());
+        local.failed_catch_up.note();
     }
 }
 
