@@ -16,6 +16,7 @@ use duramen_group::UniformSticky;
 use duramen_net::Channel;
 use duramen_proto::v1;
 use duramen_proto::v1::admin_service_client::AdminServiceClient;
+use duramen_pubsub::PushHosts;
 use duramen_types::{FeatureLevel, NodeId, PartitionId, Timestamp};
 use turmoil::Sim;
 
@@ -230,12 +231,24 @@ async fn serve(env: Env, options: StartOptions) -> Result<(), SimError> {
     let broker = Broker::open(&env, options)?;
     let clients = Arc::from(env.net.listen("0.0.0.0:7650").await?);
     let peers = Arc::from(env.net.listen("0.0.0.0:7652").await?);
-    let serving =
-        duramen_grpc::serve(&env, clients, Arc::clone(&broker), std::future::pending::<()>());
+    let pubsub = Arc::from(env.net.listen("0.0.0.0:8085").await?);
+    let azure = Arc::from(env.net.listen("0.0.0.0:10001").await?);
+    let never = std::future::pending::<()>;
+    let serving = duramen_grpc::serve(&env, clients, Arc::clone(&broker), never());
+    let serving_pubsub = duramen_pubsub::serve(
+        &env,
+        pubsub,
+        Arc::clone(&broker),
+        PushHosts::default(),
+        Box::pin(never()),
+    );
+    let serving_azure = duramen_azure::serve(&env, azure, Arc::clone(&broker), Box::pin(never()));
     tokio::select! {
         biased;
         ran = broker.run(peers) => ran?,
         () = serving => {}
+        () = Box::pin(serving_pubsub) => {}
+        () = Box::pin(serving_azure) => {}
     }
     Ok(())
 }

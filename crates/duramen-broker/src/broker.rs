@@ -160,7 +160,7 @@ impl Broker {
     /// Returns the cluster's time, which one wrong clock cannot change.
     ///
     /// # Errors
-    /// [`BrokerError::Starting`] if no majority of the clocks has agreed on it after a short wait.
+    /// [`BrokerError::TimeUnknown`] if no majority of the clocks has agreed on it after a short wait.
     #[boxed]
     pub async fn agreed_now(&self) -> Result<Timestamp, BrokerError> {
         self.gate.agreed_now().await

@@ -102,6 +102,12 @@ pub enum BrokerError {
     /// This node's copy of the metadata may lack a new subscriber.
     #[error("could not route the message: this node has not caught up with the metadata")]
     RoutesUnknown,
+    /// No majority of the clocks has agreed since this node's start.
+    #[error(
+        "this call needs the time, and no majority of the nodes' clocks has agreed on it yet: \
+         start the missing nodes, or correct the clocks"
+    )]
+    TimeUnknown,
     /// The metadata group is not available.
     #[error("could not change the metadata: {reason}")]
     MetadataUnavailable {
@@ -342,6 +348,7 @@ impl BrokerError {
             | Self::StreamReplaced
             | Self::Tier { .. }
             | Self::RoutesUnknown
+            | Self::TimeUnknown
             | Self::MetadataUnavailable { .. }
             | Self::UnknownOutcome
             | Self::SteppedAside(_)
@@ -404,6 +411,7 @@ impl BrokerError {
             | Self::StreamReplaced
             | Self::SteppedAside(_)
             | Self::RoutesUnknown
+            | Self::TimeUnknown
             | Self::MetadataUnavailable { .. } => limits::NO_LEADER_RETRY,
             Self::Throttled(delay) => *delay,
             Self::DiskFull | Self::TooManyProducers | Self::TooManyConnections { .. } => {

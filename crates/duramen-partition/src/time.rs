@@ -311,4 +311,16 @@ mod tests {
         let last = Timestamp::from_millis(TIME - 30 * DAY);
         assert_eq!(time.append_time(last, true), Timestamp::from_millis(TIME));
     }
+
+    #[test]
+    fn latest_time_is_the_later_clock_until_a_majority_agrees() {
+        let at = |ahead_ms| Timestamp::from_millis(TIME + ahead_ms);
+        for (own, latest) in [(-DAY, 0), (DAY, DAY)] {
+            let (_, time) = node(own);
+            compare(&time, &[0], 3);
+            assert_eq!(time.at_latest(), at(latest));
+            compare(&time, &[0, 0], 3);
+            assert_eq!(time.at_latest(), at(0));
+        }
+    }
 }

@@ -7,7 +7,7 @@ use duramen_auth::Mode;
 use duramen_env::{DirLock, Env};
 use duramen_metadata::Topic;
 use duramen_net::Acceptor;
-use duramen_node::{Lifecycle, LocalNode, NodeError, NodeOptions, find_fresh};
+use duramen_node::{FailedWait, Lifecycle, LocalNode, NodeError, NodeOptions, find_fresh};
 use duramen_types::{FeatureLevel, MetadataIndex, Timestamp};
 use tokio::time::{Instant, sleep};
 
@@ -27,6 +27,8 @@ pub struct Gate {
     pub(crate) logins: Logins,
     pub(super) turns: Turns,
     pub(crate) lifecycle: Lifecycle,
+    /// When a call last waited for the clocks in vain.
+    failed_agreement: FailedWait,
     /// An `Arc<ServingNode>`, whose type is hidden for the same reason as in [`Lifecycle`].
     serving: OnceLock<Box<dyn Any + Send + Sync>>,
 }
@@ -46,6 +48,7 @@ impl Gate {
             logins: Logins::new(env),
             turns: Turns::default(),
             lifecycle,
+            failed_agreement: FailedWait::default(),
             serving: OnceLock::new(),
         };
         Ok((Arc::new(gate), lock))
@@ -109,10 +112,13 @@ impl Gate {
             if let Some(now) = self.try_agreed_now() {
                 return Ok(now);
             }
+            // A batch of messages must not wait for each of them.
+            if self.failed_agreement.is_within(limits::CLOCK_AGREEMENT_WAIT) {
+                return Err(BrokerError::TimeUnknown);
+            }
             if Instant::now() >= deadline {
-                let reason = "this call needs the time, and no majority of the nodes' clocks has \
-                              agreed on it yet: start the missing nodes, or correct the clocks";
-                return Err(BrokerError::Starting { reason: reason.to_owned() });
+                self.failed_agreement.note();
+                return Err(BrokerError::TimeUnknown);
             }
             sleep(limits::FORWARD_RETRY).await;
         }

@@ -38,6 +38,7 @@ impl BrokerError {
             | Self::UnissuedProducer { .. }
             | Self::SteppedAside(_)
             | Self::RoutesUnknown
+            | Self::TimeUnknown
             | Self::MetadataUnavailable { .. } => ErrorCode::Unavailable,
             Self::ShuttingDown => ErrorCode::ShuttingDown,
             Self::InvalidRequest { .. }

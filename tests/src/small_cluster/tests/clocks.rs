@@ -1,8 +1,12 @@
 //! Calls to a node whose clock is wrong.
 
 use duramen_proto::v1::queue_service_client::QueueServiceClient;
+use googleapis_tonic_google_pubsub_v1::google::pubsub::v1::subscriber_client::SubscriberClient;
+use googleapis_tonic_google_pubsub_v1::google::pubsub::v1::{ListSnapshotsRequest, Subscription};
 
 use super::*;
+
+const HOUR_MS: i64 = 3_600_000;
 
 #[test]
 fn queue_that_starts_now_does_not_start_in_the_future_of_a_wrong_clock() {
@@ -13,7 +17,7 @@ fn queue_that_starts_now_does_not_start_in_the_future_of_a_wrong_clock() {
         while !admin.describe_cluster().await?.nodes.iter().all(|it| it.clock_ahead_ms.is_some()) {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        machines[&3].set_ahead_ms(3_600_000);
+        machines[&3].set_ahead_ms(HOUR_MS);
         let start = create_at_third_node(&env, "now").await?;
         assert!(start.starts_with("2026-01-01T00:00:"), "{start}");
         Ok::<_, SimError>(())
@@ -24,25 +28,30 @@ fn queue_that_starts_now_does_not_start_in_the_future_of_a_wrong_clock() {
     sim.run().unwrap();
 }
 
-#[test]
-fn queue_starts_now_only_when_a_majority_has_agreed_on_the_time() {
+/// Returns a cluster whose third node has started with a wrong clock, while the second is down.
+fn disputed_clocks(ahead_ms: i64) -> Sim<'static> {
     let (mut sim, machines) = build(1, Duration::from_millis(1), Duration::from_secs(120), 0);
     sim.client("setup", async {
         Box::pin(set_up(1)).await.map(drop).map_err(|error| error.to_string().into())
     });
     sim.run().unwrap();
     sim.crash(name(2));
-    machines[&3].set_ahead_ms(3_600_000);
+    machines[&3].set_ahead_ms(ahead_ms);
     sim.bounce(name(3));
-    sim.client("disputed", async {
+    sim.client("started", async {
         let (env, _) = connect(1, |_| {}).await;
-        while !create_at_third_node(&env, "now").await.unwrap_err().contains("clocks") {
+        while create_at_third_node(&env, "earliest").await.is_err() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        assert_eq!(create_at_third_node(&env, "earliest").await?, "earliest");
         Ok(())
     });
     sim.run().unwrap();
+    sim
+}
+
+#[test]
+fn queue_that_starts_now_waits_until_a_majority_has_agreed_on_the_time() {
+    let mut sim = disputed_clocks(HOUR_MS);
     sim.bounce(name(2));
     sim.client("agreed", async {
         let (env, _) = connect(1, |_| {}).await;
@@ -51,6 +60,50 @@ fn queue_starts_now_only_when_a_majority_has_agreed_on_the_time() {
         Ok(())
     });
     sim.run().unwrap();
+}
+
+#[test]
+fn pubsub_neither_dates_a_subscription_nor_expires_snapshots_by_a_disputed_clock() {
+    let mut sim = disputed_clocks(HOUR_MS);
+    sim.client("disputed", async {
+        let (env, _) = connect(1, |_| {}).await;
+        let mut node = SubscriberClient::new(Channel::new(&env, "node3:8085"));
+        let snapshots =
+            ListSnapshotsRequest { project: "projects/test".to_owned(), ..Default::default() };
+        let refusals = [
+            node.create_subscription(subscription("jobs")).await.unwrap_err(),
+            node.list_snapshots(snapshots).await.unwrap_err(),
+        ];
+        for refusal in refusals {
+            assert!(refusal.message().contains("clocks"), "{refusal}");
+        }
+        Ok(())
+    });
+    sim.run().unwrap();
+}
+
+#[test]
+fn calls_that_need_the_time_are_refused_after_one_wait_for_the_clocks() {
+    let mut sim = disputed_clocks(HOUR_MS);
+    sim.client("disputed", async {
+        let (env, _) = connect(1, |_| {}).await;
+        let start = Instant::now();
+        for _ in 0..10 {
+            let refusal = create_at_third_node(&env, "now").await.unwrap_err();
+            assert!(refusal.contains("clocks") && !refusal.contains("starting"), "{refusal}");
+        }
+        assert!(start.elapsed() < 2 * duramen_broker::limits::CLOCK_AGREEMENT_WAIT);
+        Ok(())
+    });
+    sim.run().unwrap();
+}
+
+fn subscription(name: &str) -> Subscription {
+    Subscription {
+        name: format!("projects/test/subscriptions/{name}"),
+        topic: format!("projects/test/topics/{TOPIC}"),
+        ..Default::default()
+    }
 }
 
 /// Creates a queue that is named after its start. Returns the stored start.
