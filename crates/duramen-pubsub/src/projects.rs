@@ -120,7 +120,7 @@ pub(crate) fn created_as<'a, T: Stored + 'a>(
         .filter(move |it| it.settings().get(PUBSUB_NAME) == Some(&path))
 }
 
-fn lookup<T: Stored>(state: &State, project: Project<'_>, id: &str) -> Option<Arc<T>> {
+pub(crate) fn lookup<T: Stored>(state: &State, project: Project<'_>, id: &str) -> Option<Arc<T>> {
     let own = created_as::<T>(state, project, id).find(|it| !is_retired(it.as_ref()));
     own.or_else(|| T::get(state, id).filter(|it| !has_project(it.as_ref()))).cloned()
 }

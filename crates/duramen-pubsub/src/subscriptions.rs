@@ -39,7 +39,9 @@ pub(crate) async fn create(
     }
     fit_retention(call, &topic.name, &mut changes)?;
     complete(call, &wanted, &Settings::new(), &mut changes).await?;
-    let now = call.node.broker.agreed_now().await?;
+    // Programs create their subscriptions at each start, and must learn that these exist.
+    let exists = call.metadata(|state| projects::lookup::<Queue>(state, project, name))?.is_some();
+    let now = if exists { call.broker().now() } else { call.broker().agreed_now().await? };
     changes.insert(CREATED, Some(now.as_millis().to_string()));
     let queue =
         projects::create(call, &wanted.name, labels::split(changes).0, |name, set| async move {

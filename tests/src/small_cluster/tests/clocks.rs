@@ -83,6 +83,19 @@ fn pubsub_neither_dates_a_subscription_nor_expires_snapshots_by_a_disputed_clock
 }
 
 #[test]
+fn pubsub_says_that_a_subscription_exists_although_the_clocks_disagree() {
+    let mut sim = disputed_clocks(HOUR_MS);
+    sim.client("disputed", async {
+        let (env, _) = connect(1, |_| {}).await;
+        let mut node = SubscriberClient::new(Channel::new(&env, "node3:8085"));
+        let refusal = node.create_subscription(subscription("earliest")).await.unwrap_err();
+        assert_eq!(refusal.code(), tonic::Code::AlreadyExists, "{refusal}");
+        Ok(())
+    });
+    sim.run().unwrap();
+}
+
+#[test]
 fn calls_that_need_the_time_are_refused_after_one_wait_for_the_clocks() {
     let mut sim = disputed_clocks(HOUR_MS);
     sim.client("disputed", async {
