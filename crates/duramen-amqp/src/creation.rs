@@ -26,7 +26,7 @@ impl Node {
         let mut set = settings(&self.stored_labels(labels), has_level_nine);
         set.insert(ID.to_owned(), format!("{:08x}", self.random_id()));
         if labels.contains_key(EXPIRES) {
-            set.insert(USED_AT.to_owned(), self.broker.now().as_millis().to_string());
+            set.insert(USED_AT.to_owned(), self.broker.now_at_latest().as_millis().to_string());
         }
         let mut queue = OwnedQueue::new(name, set);
         if let Some(holder) = holder {

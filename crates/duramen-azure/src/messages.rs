@@ -60,7 +60,7 @@ impl Call<'_> {
                 record.set_header(header, time.as_millis().to_string());
             }
         }
-        record.timestamp = self.broker.now();
+        record.timestamp = self.broker.now_at_latest();
 
         let stored =
             self.broker.log().publish(self.session, &source.topic, vec![record.clone()]).await?;

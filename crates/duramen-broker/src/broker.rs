@@ -151,6 +151,16 @@ impl Broker {
         self.gate.now()
     }
 
+    /// Returns the time from which something expires. Until the cluster's time is known, it is
+    /// rather too late than too early.
+    #[must_use]
+    pub fn now_at_latest(&self) -> Timestamp {
+        match self.gate.local() {
+            Ok(local) => local.host.time().at_latest(),
+            Err(_) => self.now(),
+        }
+    }
+
     /// Returns the cluster's time if it is known.
     #[must_use]
     pub fn try_agreed_now(&self) -> Option<Timestamp> {

@@ -110,7 +110,12 @@ impl ClusterTime {
     /// latest median, so that one wrong clock makes nothing expire early.
     #[must_use]
     pub fn at_latest(&self) -> Timestamp {
-        self.append_time(Timestamp::MIN, true)
+        let known = self.known();
+        match (known.origin, known.latest_origin) {
+            (Some(origin), _) => self.since(origin),
+            (None, Some(latest)) => self.since(latest).max(self.clock.now()),
+            (None, None) => self.clock.now(),
+        }
     }
 
     /// Whether a majority of the clocks has agreed since this node started.

@@ -44,7 +44,7 @@ impl Batch {
         mut message: Message,
         Routed { mut routes, delays }: Routed,
     ) -> Result<(), Failure> {
-        let timestamp = node.broker.now();
+        let timestamp = node.broker.now_at_latest();
         let mut delayed = None;
         if !node.has_level_fourteen() {
             routes

@@ -3,6 +3,7 @@
 use duramen_proto::v1::queue_service_client::QueueServiceClient;
 use googleapis_tonic_google_pubsub_v1::google::pubsub::v1::subscriber_client::SubscriberClient;
 use googleapis_tonic_google_pubsub_v1::google::pubsub::v1::{ListSnapshotsRequest, Subscription};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::*;
 
@@ -109,6 +110,32 @@ fn calls_that_need_the_time_are_refused_after_one_wait_for_the_clocks() {
         Ok(())
     });
     sim.run().unwrap();
+}
+
+#[test]
+fn time_to_live_of_azure_does_not_count_from_a_clock_that_is_behind() {
+    let mut sim = disputed_clocks(-HOUR_MS);
+    sim.client("disputed", async {
+        let (env, _) = connect(1, |_| {}).await;
+        call_azure(&env, "PUT /account/letters", "").await?;
+        let body = "<QueueMessage><MessageText>a</MessageText></QueueMessage>";
+        let answer = call_azure(&env, "POST /account/letters/messages", body).await?;
+        assert!(answer.contains("<ExpirationTime>Thu, 08 Jan 2026 00:0"), "{answer}");
+        Ok(())
+    });
+    sim.run().unwrap();
+}
+
+/// Returns the third node's whole answer.
+async fn call_azure(env: &Env, line: &str, body: &str) -> std::io::Result<String> {
+    let headers = "host: node3\r\nconnection: close\r\nx-ms-version: 2021-02-12";
+    let length = body.len();
+    let request = format!("{line} HTTP/1.1\r\n{headers}\r\ncontent-length: {length}\r\n\r\n{body}");
+    let mut stream = env.net.connect("node3:10001").await?;
+    stream.write_all(request.as_bytes()).await?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).await?;
+    Ok(answer)
 }
 
 fn subscription(name: &str) -> Subscription {
