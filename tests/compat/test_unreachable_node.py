@@ -44,3 +44,22 @@ def test_sns_confirms_no_message_without_a_new_subscription(nodes):
         else:
             # The leader of the metadata needs no calls from the others.
             assert bodies(queue.poll(WaitTimeSeconds=10)) == ["kept"]
+
+
+def test_service_bus_confirms_no_message_with_an_earlier_time_to_live(nodes):
+    longer = timedelta(days=14)
+    with admin_client(bus_address(nodes, 1)) as admin, bus_client(bus_address(nodes, 3)) as bus:
+        topic = admin.create_topic("events", default_message_time_to_live=timedelta(hours=1))
+        admin.create_subscription("events", "all")
+        nodes.run("topic lead events --partition 0 --to 1")
+        sender = bus.get_topic_sender("events")
+        sender.send_messages(ServiceBusMessage("before"))
+        with nodes.proxy.refusing():
+            admin.update_topic(topic, default_message_time_to_live=longer)
+            try:
+                sender.send_messages(ServiceBusMessage("kept"))
+            except ServiceBusError as refusal:
+                assert "metadata" in str(refusal) or "stepped aside" in str(refusal)
+            else:
+                with bus_client(bus_address(nodes, 1)) as other, other.get_subscription_receiver("events", "all") as receiver:
+                    assert peek(receiver, 2)[1].time_to_live == longer

@@ -12,7 +12,9 @@ use duramen_queue::limits::SESSION_NAME_BYTES_MAX;
 use duramen_types::FeatureLevel;
 
 use crate::entity::settings::has_keyed_ids;
-use crate::entity::{FORWARD, NAME, SUBSCRIPTIONS, Use, check_status, create, topic_of};
+use crate::entity::{
+    FORWARD, NAME, SUBSCRIPTIONS, Use, check_status, create, topic_of, topic_ttl_ms,
+};
 use crate::error::{Condition, Failure, persist};
 use crate::limits;
 use crate::message::Message;
@@ -104,7 +106,7 @@ impl<'a> Targets<'a> {
     pub(super) async fn first(&mut self, path: &str) -> Result<Arc<Target>, Failure> {
         let node = self.node;
         node.check_level()?;
-        if self.is_direct {
+        if self.is_direct && !self.has_time_to_live(path)? {
             // The subscriptions choose their messages themselves.
             node.broker.metadata().check_is_current()?;
         } else {
@@ -132,6 +134,14 @@ impl<'a> Targets<'a> {
             Box::pin(create::at_first_use(node, self.user, path, Use::Manage)).await?;
         }
         self.look_up(&name)?.ok_or_else(|| Failure::missing(path))
+    }
+
+    /// Whether messages get their topic's time to live, which may have been extended meanwhile.
+    fn has_time_to_live(&self, path: &str) -> Result<bool, Failure> {
+        let topic = topic_of(&self.node.name_of(path));
+        let ttl_ms =
+            self.node.broker.metadata().read(|state| topic_ttl_ms(state.topic(&topic)?))?;
+        Ok(ttl_ms.is_some())
     }
 
     /// Returns where a queue forwards to below feature level 14, or did so until then. It keeps its
