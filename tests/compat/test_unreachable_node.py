@@ -63,3 +63,32 @@ def test_service_bus_confirms_no_message_with_an_earlier_time_to_live(nodes):
             else:
                 with bus_client(bus_address(nodes, 1)) as other, other.get_subscription_receiver("events", "all") as receiver:
                     assert peek(receiver, 2)[1].time_to_live == longer
+
+
+@pytest.mark.parametrize("answer", ["created", "exists", "declared", "declared passively"])
+def test_amqp_confirms_no_message_without_a_queue_that_another_node_has_confirmed(nodes, answer):
+    def create():
+        nodes.call("Queue", "CreateQueue", queue="jobs", topics=[{"topic": "jobs", "weight": 1}])
+
+    declarer, publisher = (pika.BlockingConnection(pika.URLParameters(f"amqp://{nodes.address('amqp', it)}")).channel() for it in (1, 3))
+    nodes.run("topic create jobs --partitions 1")
+    nodes.run("topic lead jobs --partition 0 --to 1")
+    publisher.confirm_delivery()
+    # After this, the node takes its metadata to be fresh for a while.
+    publisher.basic_publish("", "jobs", "without a queue")
+    assert not nodes.call("Queue", "ListQueues").queues
+    with nodes.proxy.refusing(), ThreadPoolExecutor() as pool:
+        creating = pool.submit(create)
+        wait_for(lambda: nodes.call("Queue", "ListQueues").queues)
+        if answer == "created":
+            creating.result()
+        elif answer == "exists":
+            assert pool.submit(create).exception().code() == grpc.StatusCode.ALREADY_EXISTS
+        else:
+            declarer.queue_declare("jobs", passive=answer != "declared", durable=True)
+        try:
+            publisher.basic_publish("", "jobs", "kept")
+        except pika.exceptions.ConnectionClosedByBroker as refusal:
+            assert "metadata" in str(refusal) or "stepped aside" in str(refusal)
+        else:
+            assert wait_for(lambda: declarer.basic_get("jobs")[2], patience=10) == b"kept"

@@ -79,7 +79,11 @@ impl Client {
                 let queue = short(DIRECT_REPLY_TO);
                 return Ok(DeclareOk { queue, message_count: 0, consumer_count: 1 });
             }
-            name if declare.passive => (self.open_queue(Operation::Describe, name).await?, false),
+            name if declare.passive => {
+                let queue = self.open_queue(Operation::Describe, name).await?;
+                node.broker.metadata().spread().await;
+                (queue, false)
+            }
             "" => self.ensure_queue(&node.random_name("amq.gen-"), declare).await?,
             name if name.starts_with("amq.") || name.starts_with(EXCHANGE_PREFIX) => {
                 let reason = format!("the queue name '{name}' has a reserved prefix");
@@ -131,6 +135,8 @@ impl Client {
         }
         let (queue, is_new) =
             with_retries(|| self.find_or_create(name, &wanted, declare.exclusive)).await?;
+        // Another client may have created it a moment ago.
+        self.node.broker.metadata().spread().await;
         self.check_owner(&queue)?;
         if declare.exclusive != queue.owner().is_some() {
             let reason = format!(
@@ -207,7 +213,6 @@ impl Client {
         };
         let is_new = matches!(created, Ok(true));
         ignore_missing(created)?;
-        node.broker.metadata().spread().await;
         let deleted = || Code::ConnectionForced.because("the queue was deleted meanwhile");
         Ok((node.known_queue(name)?.ok_or_else(deleted)?, is_new))
     }

@@ -6,6 +6,7 @@ mod founding;
 mod frozen;
 mod growth;
 mod moves;
+mod routes;
 mod upgrade;
 
 use duramen_client::{GroupOptions, GroupSubscription, ProducerOptions, QueueChange, ReplicaMove};

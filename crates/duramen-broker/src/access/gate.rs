@@ -1,6 +1,7 @@
 //! Admits a call if the node is serving and the caller has the permission.
 
 use std::any::Any;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use duramen_auth::Mode;
@@ -69,7 +70,8 @@ impl Gate {
     /// Starts admitting calls. The node has opened its metadata.
     pub(crate) fn serve(&self, node: &Arc<LocalNode>) -> Arc<ServingNode> {
         let guard = Arc::clone(&self.guard);
-        let serving = Arc::new(ServingNode { node: Arc::clone(node), guard });
+        let awaited_index = AtomicU64::new(0);
+        let serving = Arc::new(ServingNode { node: Arc::clone(node), guard, awaited_index });
         self.serving.get_or_init(|| Box::new(Arc::clone(&serving)));
         serving
     }

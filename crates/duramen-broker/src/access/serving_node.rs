@@ -7,6 +7,7 @@ pub(crate) use self::partitions::{ResolvedPartition, shown};
 
 use std::ops::Deref;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use duramen_node::LocalNode;
 
@@ -17,6 +18,8 @@ use super::authorize::Guard;
 pub(crate) struct ServingNode {
     pub(super) node: Arc<LocalNode>,
     pub(crate) guard: Arc<Guard>,
+    /// The highest index of the metadata for which this node has waited for all others.
+    pub(crate) awaited_index: AtomicU64,
 }
 
 impl Deref for ServingNode {

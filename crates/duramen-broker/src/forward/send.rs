@@ -1,5 +1,6 @@
 //! Sends calls to other nodes, and finds the leaders of partitions.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use duramen_boxed::boxed;
@@ -103,6 +104,9 @@ pub(crate) fn sends_origins(local: &ServingNode) -> bool {
 /// Waits for a limited time until all nodes have the metadata up to an index, or have stopped routing
 /// messages.
 pub(crate) async fn await_applied(local: &ServingNode, index: MetadataIndex) {
+    if index.get() <= local.awaited_index.load(Ordering::Relaxed) {
+        return;
+    }
     let own = local.host.identity().node;
     let can_ask = local.metadata().level() >= FeatureLevel::THREE;
     let mut nodes: Vec<NodeId> = local.metadata().state().nodes().map(|node| node.id).collect();
@@ -111,6 +115,7 @@ pub(crate) async fn await_applied(local: &ServingNode, index: MetadataIndex) {
     let others = join_all(nodes.into_iter().map(|node| await_applied_at(local, node, index)));
     let all = futures::future::join(others, local.metadata().wait_for(index));
     drop(tokio::time::timeout(limits::APPLIED_WAIT, all).await);
+    local.awaited_index.fetch_max(index.get(), Ordering::Relaxed);
 }
 
 /// Waits until a node has the metadata up to an index, or no node has reached it for so long that it

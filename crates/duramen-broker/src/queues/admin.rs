@@ -23,6 +23,7 @@ use crate::access::authorize::{Caller, Operation, Resource};
 use crate::access::serving_node::{ServingNode, shown};
 use crate::access::session::Session;
 use crate::error::{BrokerError, refused};
+use crate::forward::send::await_applied;
 use crate::labels;
 use crate::limits;
 use crate::parallel::in_parallel;
@@ -130,8 +131,13 @@ impl Queues {
         };
         let created = creating.await;
         // Clients ignore this error and produce. The queue must have begun before their records.
-        if matches!(created, Err(BrokerError::Refused(Refusal::QueueExists))) {
+        let has_existed = matches!(created, Err(BrokerError::Refused(Refusal::QueueExists)));
+        if has_existed {
             self.await_ledgers(local, &edit.name).await?;
+        }
+        // A node that does not know the queue would drop what AMQP publishes under its name.
+        if has_existed || (created.is_ok() && !edit.dry_run) {
+            await_applied(local, local.metadata().applied()).await;
         }
         created
     }

@@ -1,0 +1,51 @@
+//! A change of routes is confirmed only when no node can route by the old ones any more.
+
+use duramen_broker::limits::APPLIED_WAIT;
+use duramen_proto::v1::queue_service_client::QueueServiceClient;
+
+use super::*;
+
+/// Returns how long a follower takes to create a queue, long after it has lost its link to another
+/// follower. If that one `is_isolated`, it has lost all its links.
+fn creation_time(is_isolated: bool) -> Duration {
+    let (mut sim, _machines) = build(1, Duration::from_millis(1), Duration::from_secs(60), 0);
+    let took = Rc::new(Cell::new(Duration::ZERO));
+    let measured = Rc::clone(&took);
+    sim.client("client", async move {
+        let (env, client) = Box::pin(set_up(1)).await.unwrap();
+        let controller = client.admin().describe_cluster().await?.controller.unwrap().get();
+        let replicas = replicas(&env).await;
+        // Neither node leads the metadata, and the distant one cannot lead the partition.
+        let distant = (1..=NODES).find(|node| !replicas.contains(node)).unwrap();
+        let caller = (1..=NODES).find(|node| ![controller, distant].contains(node)).unwrap();
+        assert_ne!(distant, controller);
+        for node in 1..=NODES {
+            if node == caller || (is_isolated && node != distant) {
+                turmoil::partition(name(node), name(distant));
+            }
+        }
+        tokio::time::sleep(10 * APPLIED_WAIT).await;
+        let channel = Channel::new(&env, &format!("{}:7650", name(caller)));
+        let request = v1::ChangeQueueRequest {
+            queue: "jobs".to_owned(),
+            topics: vec![v1::QueueTopic { topic: TOPIC.to_owned(), weight: 1 }],
+            ..Default::default()
+        };
+        let start = Instant::now();
+        QueueServiceClient::new(channel).create_queue(request).await?;
+        measured.set(start.elapsed());
+        Ok(())
+    });
+    sim.run().unwrap();
+    took.get()
+}
+
+#[test]
+fn change_waits_for_a_node_that_only_the_others_reach() {
+    assert!(creation_time(false) >= APPLIED_WAIT);
+}
+
+#[test]
+fn change_does_not_wait_for_a_node_that_nobody_has_reached_for_long() {
+    assert!(creation_time(true) < APPLIED_WAIT / 2);
+}
