@@ -6,11 +6,13 @@ from datetime import timedelta
 import grpc
 import pika
 import pytest
+from azure.core.exceptions import ResourceExistsError
 from azure.servicebus import ServiceBusMessage
 from azure.servicebus.exceptions import ServiceBusError
 from botocore.exceptions import ClientError
 from old_data.later_state import bus_address
 from old_data.nodes import Nodes
+from protocols import azure
 from protocols.sqs import connect
 from secured import PROGRAM, wait_for
 from servicebus_helpers import admin_client, bus_client, peek, without_client_pauses  # noqa: F401
@@ -46,7 +48,7 @@ def test_sns_confirms_no_message_without_a_new_subscription(nodes):
             assert bodies(queue.poll(WaitTimeSeconds=10)) == ["kept"]
 
 
-def test_service_bus_confirms_no_message_with_an_earlier_time_to_live(nodes):
+def test_service_bus_confirms_no_message_with_an_earlier_time_to_live(nodes, caplog):
     longer = timedelta(days=14)
     with admin_client(bus_address(nodes, 1)) as admin, bus_client(bus_address(nodes, 3)) as bus:
         topic = admin.create_topic("events", default_message_time_to_live=timedelta(hours=1))
@@ -59,13 +61,14 @@ def test_service_bus_confirms_no_message_with_an_earlier_time_to_live(nodes):
             try:
                 sender.send_messages(ServiceBusMessage("kept"))
             except ServiceBusError as refusal:
-                assert "metadata" in str(refusal) or "stepped aside" in str(refusal)
+                # The client only logs why its connection was closed.
+                assert "metadata" in f"{refusal} {caplog.text}"
             else:
                 with bus_client(bus_address(nodes, 1)) as other, other.get_subscription_receiver("events", "all") as receiver:
                     assert peek(receiver, 2)[1].time_to_live == longer
 
 
-@pytest.mark.parametrize("answer", ["created", "exists", "declared", "declared passively"])
+@pytest.mark.parametrize("answer", ["created", "exists", "exists in Azure", "exists in Service Bus", "declared", "declared passively"])
 def test_amqp_confirms_no_message_without_a_queue_that_another_node_has_confirmed(nodes, answer):
     def create():
         nodes.call("Queue", "CreateQueue", queue="jobs", topics=[{"topic": "jobs", "weight": 1}])
@@ -84,6 +87,12 @@ def test_amqp_confirms_no_message_without_a_queue_that_another_node_has_confirme
             creating.result()
         elif answer == "exists":
             assert pool.submit(create).exception().code() == grpc.StatusCode.ALREADY_EXISTS
+        elif answer == "exists in Azure":
+            with pytest.raises(ResourceExistsError):
+                azure.connect(nodes.address("azure")).create_queue("jobs")
+        elif answer == "exists in Service Bus":
+            with admin_client(bus_address(nodes)) as admin, pytest.raises(ResourceExistsError):
+                admin.create_queue("jobs")
         else:
             declarer.queue_declare("jobs", passive=answer != "declared", durable=True)
         try:

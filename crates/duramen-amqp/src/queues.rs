@@ -79,11 +79,7 @@ impl Client {
                 let queue = short(DIRECT_REPLY_TO);
                 return Ok(DeclareOk { queue, message_count: 0, consumer_count: 1 });
             }
-            name if declare.passive => {
-                let queue = self.open_queue(Operation::Describe, name).await?;
-                node.broker.metadata().spread().await;
-                (queue, false)
-            }
+            name if declare.passive => (self.open_queue(Operation::Describe, name).await?, false),
             "" => self.ensure_queue(&node.random_name("amq.gen-"), declare).await?,
             name if name.starts_with("amq.") || name.starts_with(EXCHANGE_PREFIX) => {
                 let reason = format!("the queue name '{name}' has a reserved prefix");
@@ -110,6 +106,12 @@ impl Client {
                 with_retries(|| queues.renew(&queue.0)).await?;
             }
         }
+        // Another client may have created it a moment ago.
+        if queue.is_stream() {
+            node.broker.metadata().spread().await;
+        } else {
+            node.broker.metadata().spread_queues().await;
+        }
         Ok(declared)
     }
 
@@ -135,8 +137,6 @@ impl Client {
         }
         let (queue, is_new) =
             with_retries(|| self.find_or_create(name, &wanted, declare.exclusive)).await?;
-        // Another client may have created it a moment ago.
-        self.node.broker.metadata().spread().await;
         self.check_owner(&queue)?;
         if declare.exclusive != queue.owner().is_some() {
             let reason = format!(

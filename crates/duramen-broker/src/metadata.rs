@@ -11,7 +11,7 @@ use crate::access::authorize::{Operation, Resource};
 use crate::access::gate::Gate;
 use crate::access::session::Session;
 use crate::error::BrokerError;
-use crate::forward::send::await_applied;
+use crate::forward::send::{await_applied, await_queues_known};
 
 /// This node's copy of the metadata.
 #[derive(Debug)]
@@ -102,6 +102,15 @@ impl Metadata {
     pub async fn spread(&self) {
         if let Ok(local) = self.gate.local() {
             await_applied(local, local.metadata().applied()).await;
+        }
+    }
+
+    /// Like [`Self::spread`], but only for the existence of queues. Call it before telling a client
+    /// that a queue exists.
+    #[boxed]
+    pub async fn spread_queues(&self) {
+        if let Ok(local) = self.gate.local() {
+            await_queues_known(local).await;
         }
     }
 }

@@ -8,6 +8,7 @@ mod watchers;
 
 pub use self::error::MetadataError;
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
@@ -40,6 +41,8 @@ use crate::limits;
 pub struct MetadataCopy {
     state: RwLock<State>,
     applied: watch::Sender<MetadataIndex>,
+    /// No queue was created after this index.
+    queues_created: AtomicU64,
     watchers: Watchers,
     /// Why this node receives no metadata, although others may.
     pub(crate) stalled: watch::Sender<Option<Sickness>>,
@@ -76,6 +79,7 @@ impl MetadataCopy {
         Arc::new(Self {
             state: RwLock::new(State::default()),
             applied,
+            queues_created: AtomicU64::new(0),
             watchers: Watchers::default(),
             stalled: watch::Sender::default(),
             topic_names: TopicNames::default(),
@@ -118,6 +122,12 @@ impl MetadataCopy {
     /// Returns the index of the last applied entry.
     pub fn applied(&self) -> MetadataIndex {
         *self.applied.borrow()
+    }
+
+    /// Returns an index at which all queues of this copy existed. It advances only with new queues
+    /// and snapshots.
+    pub fn queues_created(&self) -> MetadataIndex {
+        MetadataIndex::new(self.queues_created.load(Ordering::Relaxed))
     }
 
     /// Returns a receiver of [`Self::applied`].
@@ -220,6 +230,9 @@ impl StateMachine for Machine {
                     if let Command::CreateTopic(topic) = &command {
                         self.copy.topic_names.add(&state, topic.id);
                     }
+                    if matches!(command, Command::CreateQueue(_)) {
+                        self.copy.queues_created.store(index.get(), Ordering::Relaxed);
+                    }
                     (outcome, state.level())
                 };
                 if let Err(error) = self.copy.note_level(level) {
@@ -252,6 +265,7 @@ impl StateMachine for Machine {
         for topic in state.topics() {
             self.copy.topic_names.add(&state, topic.id);
         }
+        self.copy.queues_created.store(applied.get(), Ordering::Relaxed);
         *self.copy.state.write().unwrap_or_else(poisoned) = state;
         self.copy.watchers.notify_all();
         // After a restart, no entry may follow the snapshot for a long time.

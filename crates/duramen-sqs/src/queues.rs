@@ -52,8 +52,6 @@ impl Call {
                 return Err(Code::QueueNameExists.because("the queue exists with other attributes"));
             }
         }
-        // For a moment, a publish of SNS trusts its node that a subscribed queue is missing.
-        self.broker.metadata().spread().await;
         Ok(json!({ "QueueUrl": format::queue_url(&self.base_url, name) }))
     }
 

@@ -118,6 +118,12 @@ pub(crate) async fn await_applied(local: &ServingNode, index: MetadataIndex) {
     local.awaited_index.fetch_max(index.get(), Ordering::Relaxed);
 }
 
+/// Like [`await_applied`], until no node routes without a queue that this one knows. A node that did
+/// would drop its messages from SNS and from AMQP's default exchange.
+pub(crate) async fn await_queues_known(local: &ServingNode) {
+    await_applied(local, local.metadata().queues_created()).await;
+}
+
 /// Waits until a node has the metadata up to an index, or no node has reached it for so long that it
 /// has stopped routing.
 async fn await_applied_at(local: &ServingNode, node: NodeId, index: MetadataIndex) {

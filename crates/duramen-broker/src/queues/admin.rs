@@ -23,7 +23,7 @@ use crate::access::authorize::{Caller, Operation, Resource};
 use crate::access::serving_node::{ServingNode, shown};
 use crate::access::session::Session;
 use crate::error::{BrokerError, refused};
-use crate::forward::send::await_applied;
+use crate::forward::send::await_queues_known;
 use crate::labels;
 use crate::limits;
 use crate::parallel::in_parallel;
@@ -135,9 +135,8 @@ impl Queues {
         if has_existed {
             self.await_ledgers(local, &edit.name).await?;
         }
-        // A node that does not know the queue would drop what AMQP publishes under its name.
         if has_existed || (created.is_ok() && !edit.dry_run) {
-            await_applied(local, local.metadata().applied()).await;
+            await_queues_known(local).await;
         }
         created
     }

@@ -5,11 +5,11 @@ use duramen_proto::v1::queue_service_client::QueueServiceClient;
 
 use super::*;
 
-/// Returns how long a follower takes to create a queue, long after it has lost its link to another
-/// follower. If that one `is_isolated`, it has lost all its links.
-fn creation_time(is_isolated: bool) -> Duration {
+/// Returns how long a follower takes to create a queue, and then to say that it exists, long after it
+/// has lost its link to another follower. If that one `is_isolated`, it has lost all its links.
+fn creation_times(is_isolated: bool) -> (Duration, Duration) {
     let (mut sim, _machines) = build(1, Duration::from_millis(1), Duration::from_secs(60), 0);
-    let took = Rc::new(Cell::new(Duration::ZERO));
+    let took = Rc::new(Cell::default());
     let measured = Rc::clone(&took);
     sim.client("client", async move {
         let (env, client) = Box::pin(set_up(1)).await.unwrap();
@@ -31,9 +31,13 @@ fn creation_time(is_isolated: bool) -> Duration {
             topics: vec![v1::QueueTopic { topic: TOPIC.to_owned(), weight: 1 }],
             ..Default::default()
         };
+        let mut node = QueueServiceClient::new(channel);
         let start = Instant::now();
-        QueueServiceClient::new(channel).create_queue(request).await?;
-        measured.set(start.elapsed());
+        node.create_queue(request.clone()).await?;
+        let created = Instant::now();
+        let refusal = node.create_queue(request).await.unwrap_err();
+        assert_eq!(refusal.code(), tonic::Code::AlreadyExists);
+        measured.set((created - start, created.elapsed()));
         Ok(())
     });
     sim.run().unwrap();
@@ -41,11 +45,14 @@ fn creation_time(is_isolated: bool) -> Duration {
 }
 
 #[test]
-fn change_waits_for_a_node_that_only_the_others_reach() {
-    assert!(creation_time(false) >= APPLIED_WAIT);
+fn change_waits_once_for_a_node_that_only_the_others_reach() {
+    let (first, second) = creation_times(false);
+    assert!(first >= APPLIED_WAIT, "{first:?}");
+    assert!(second < APPLIED_WAIT / 2, "{second:?}");
 }
 
 #[test]
 fn change_does_not_wait_for_a_node_that_nobody_has_reached_for_long() {
-    assert!(creation_time(true) < APPLIED_WAIT / 2);
+    let (first, _) = creation_times(true);
+    assert!(first < APPLIED_WAIT / 2, "{first:?}");
 }
