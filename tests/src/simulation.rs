@@ -19,6 +19,7 @@ mod fault;
 mod group_book;
 mod heap;
 mod injector;
+mod line_port;
 mod load;
 mod management;
 mod mixed;

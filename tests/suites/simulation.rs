@@ -239,6 +239,13 @@ fn records_of_every_origin_need_their_authors_permission() {
 
 #[test]
 #[ignore = "long"]
+fn policies_are_set_while_permissions_are_enforced() {
+    let trace = simulate(2, &["--amqp", "--rights", "--faults", "none", "--trace"]);
+    assert!(trace.contains("answers Ok(201) to PUT policies"));
+}
+
+#[test]
+#[ignore = "long"]
 fn sweep_fails_without_the_fault_that_it_was_asked_for() {
     let arguments = "sweep --seeds 1 --group --faults store-down".split(' ');
     let output = Command::new(env!("CARGO_BIN_EXE_duramen-sim")).args(arguments).output().unwrap();

@@ -87,6 +87,13 @@ impl Net for NamedNet {
     }
 }
 
+/// Reads the name with which a connection begins.
+pub(super) async fn read_name(connection: &mut Connection) -> io::Result<String> {
+    let mut name = vec![0; connection.read_u8().await?.into()];
+    connection.read_exact(&mut name).await?;
+    Ok(String::from_utf8_lossy(&name).into_owned())
+}
+
 #[derive(Debug)]
 struct NameHandshake;
 
@@ -102,9 +109,8 @@ impl Handshake for NameHandshake {
         _: Alpn,
     ) -> Boxed<'_, io::Result<(Connection, Remote)>> {
         Box::pin(async move {
-            let mut name = vec![0; connection.read_u8().await?.into()];
-            connection.read_exact(&mut name).await?;
-            Ok((connection, certified(address, &String::from_utf8_lossy(&name))))
+            let name = read_name(&mut connection).await?;
+            Ok((connection, certified(address, &name)))
         })
     }
 }
