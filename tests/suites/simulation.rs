@@ -231,7 +231,7 @@ fn queues_of_the_clouds_and_drawn_settings_keep_their_rules() {
 #[test]
 #[ignore = "long"]
 fn records_of_every_origin_need_their_authors_permission() {
-    let events = reach(1, &["--rights"], &[Rare::ElectionWaits]);
+    let events = reach(2, &["--rights"], &[Rare::ElectionWaits]);
     for origin in ["writes", "outputs", "forwards", "copies", "dead_letters"] {
         assert!(events[format!("guarded_{origin}")].as_u64() > Some(0), "{origin}: {events}");
     }
