@@ -68,12 +68,26 @@ def test_service_bus_confirms_no_message_with_an_earlier_time_to_live(nodes, cap
                     assert peek(receiver, 2)[1].time_to_live == longer
 
 
+def channel_at(nodes, node):
+    return pika.BlockingConnection(pika.URLParameters(f"amqp://{nodes.address('amqp', node)}")).channel()
+
+
+def assert_routed(publisher, reader, **options):
+    """Publishes to the queue `jobs`. The node may refuse, but must not act as if there were no queue."""
+    try:
+        publisher.basic_publish("", "jobs", "kept", **options)
+    except pika.exceptions.ConnectionClosedByBroker as refusal:
+        assert "metadata" in str(refusal) or "stepped aside" in str(refusal)
+    else:
+        assert next(reader)[2] == b"kept"
+
+
 @pytest.mark.parametrize("answer", ["created", "exists", "exists in Azure", "exists in Service Bus", "declared", "declared passively"])
 def test_amqp_confirms_no_message_without_a_queue_that_another_node_has_confirmed(nodes, answer):
     def create():
         nodes.call("Queue", "CreateQueue", queue="jobs", topics=[{"topic": "jobs", "weight": 1}])
 
-    declarer, publisher = (pika.BlockingConnection(pika.URLParameters(f"amqp://{nodes.address('amqp', it)}")).channel() for it in (1, 3))
+    declarer, publisher = channel_at(nodes, 1), channel_at(nodes, 3)
     nodes.run("topic create jobs --partitions 1")
     nodes.run("topic lead jobs --partition 0 --to 1")
     publisher.confirm_delivery()
@@ -95,9 +109,40 @@ def test_amqp_confirms_no_message_without_a_queue_that_another_node_has_confirme
                 admin.create_queue("jobs")
         else:
             declarer.queue_declare("jobs", passive=answer != "declared", durable=True)
+        assert_routed(publisher, declarer.consume("jobs", inactivity_timeout=10))
+
+
+def test_amqp_confirms_no_message_without_a_stream_that_another_node_has_confirmed(nodes):
+    declarer, publisher = channel_at(nodes, 1), channel_at(nodes, 3)
+    nodes.run("topic create jobs --partitions 1")
+    nodes.run("topic lead jobs --partition 0 --to 1")
+    declarer.basic_qos(prefetch_count=1)
+    publisher.confirm_delivery()
+    publisher.basic_publish("", "jobs", "without a queue")
+    with nodes.proxy.refusing():
+        declarer.queue_declare("jobs", durable=True, arguments={"x-queue-type": "stream"})
+        assert_routed(publisher, declarer.consume("jobs", inactivity_timeout=10, arguments={"x-stream-offset": "first"}))
+
+
+def test_amqp_returns_no_message_for_a_queue_that_another_node_has_revived(nodes):
+    def declare(channel):
+        channel.queue_declare("jobs", auto_delete=True)
+
+    def is_visible():
         try:
-            publisher.basic_publish("", "jobs", "kept")
-        except pika.exceptions.ConnectionClosedByBroker as refusal:
-            assert "metadata" in str(refusal) or "stepped aside" in str(refusal)
-        else:
-            assert wait_for(lambda: declarer.basic_get("jobs")[2], patience=10) == b"kept"
+            return first.connection.channel().queue_declare("jobs", passive=True)
+        except pika.exceptions.ChannelClosedByBroker:
+            return False
+
+    first, second, publisher = channel_at(nodes, 1), channel_at(nodes, 1), channel_at(nodes, 3)
+    publisher.confirm_delivery()
+    declare(first)
+    nodes.run("topic lead jobs --partition 0 --to 1")
+    first.basic_cancel(first.basic_consume("jobs", print))
+    wait_for(lambda: not is_visible())
+    with pytest.raises(pika.exceptions.UnroutableError):
+        publisher.basic_publish("", "jobs", "without a queue", mandatory=True)
+    with nodes.proxy.refusing(), ThreadPoolExecutor() as pool:
+        pool.submit(declare, second)
+        wait_for(is_visible)
+        assert_routed(publisher, first.consume("jobs", inactivity_timeout=10), mandatory=True)

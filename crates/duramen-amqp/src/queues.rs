@@ -107,11 +107,7 @@ impl Client {
             }
         }
         // Another client may have created it a moment ago.
-        if queue.is_stream() {
-            node.broker.metadata().spread().await;
-        } else {
-            node.broker.metadata().spread_queues().await;
-        }
+        node.broker.metadata().spread_queue(queue.name()).await;
         Ok(declared)
     }
 

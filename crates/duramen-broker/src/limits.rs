@@ -219,9 +219,6 @@ pub const LEADER_WAIT: Duration = Duration::from_secs(5);
 /// How long a call that needs the time waits until a majority of the clocks has agreed on it.
 pub const CLOCK_AGREEMENT_WAIT: Duration = Duration::from_secs(5);
 
-/// How long a change of permissions or routes waits until the other nodes have applied it.
-pub const APPLIED_WAIT: Duration = Duration::from_secs(2);
-
 // Within this time, a node learns that the others cannot reach it, and its routes become too old.
 const _: () = assert!(
     duramen_raft::limits::HEALTH_INTERVAL.as_millis() + ROUTES_AGE_MAX.as_millis()

@@ -11,7 +11,7 @@ use crate::access::authorize::{Operation, Resource};
 use crate::access::gate::Gate;
 use crate::access::session::Session;
 use crate::error::BrokerError;
-use crate::forward::send::{await_applied, await_queues_known};
+use crate::forward::send::{await_applied, await_queue_known};
 
 /// This node's copy of the metadata.
 #[derive(Debug)]
@@ -105,12 +105,12 @@ impl Metadata {
         }
     }
 
-    /// Like [`Self::spread`], but only for the existence of queues. Call it before telling a client
-    /// that a queue exists.
+    /// Like [`Self::spread`], but only for one queue or stream. Call it before telling a client that it
+    /// exists.
     #[boxed]
-    pub async fn spread_queues(&self) {
+    pub async fn spread_queue(&self, name: &str) {
         if let Ok(local) = self.gate.local() {
-            await_queues_known(local).await;
+            await_queue_known(local, name).await;
         }
     }
 }

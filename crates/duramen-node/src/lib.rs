@@ -42,7 +42,7 @@ pub use local_node::{
     LocalNode, RESTORED_SEGMENT_BYTES, is_restored_through_tier, metadata_log, partition_log,
 };
 pub use memory::MemoryBudget;
-pub use metadata::{MetadataCopy, MetadataError, MetadataWriter};
+pub use metadata::{MetadataCopy, MetadataError, MetadataWriter, RecentChange};
 pub use options::{NodeOptions, SecurityOptions};
 pub use services::{NewReplica, Services};
 pub use transport::{Unanswered, choose_node, forward, note_leader};

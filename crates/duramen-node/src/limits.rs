@@ -131,6 +131,13 @@ pub const LEADERS_REMEMBERED: usize = 100_000;
 /// Maximum age of the metadata by which a node routes messages.
 pub const ROUTES_AGE_MAX: Duration = Duration::from_millis(1_500);
 
+/// How long a change of permissions or routes waits until the other nodes have applied it. This is
+/// longer than [`ROUTES_AGE_MAX`].
+pub const APPLIED_WAIT: Duration = Duration::from_secs(2);
+
+/// Changes of the last [`APPLIED_WAIT`] whose names a node remembers. Each declaration searches them.
+pub const RECENT_CHANGES_MAX: usize = 4_096;
+
 /// Shortest time between two refreshes of the metadata because of unknown names.
 pub const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 

@@ -3,12 +3,13 @@
 
 pub(crate) mod error;
 mod leader_channel;
+mod recent;
 mod topic_names;
 mod watchers;
 
 pub use self::error::MetadataError;
+pub use self::recent::RecentChange;
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
@@ -31,6 +32,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::leader_channel::LeaderChannel;
+use self::recent::RecentChanges;
 use self::topic_names::TopicNames;
 use self::watchers::Watchers;
 use crate::identity::Founder;
@@ -41,8 +43,7 @@ use crate::limits;
 pub struct MetadataCopy {
     state: RwLock<State>,
     applied: watch::Sender<MetadataIndex>,
-    /// No queue was created after this index.
-    queues_created: AtomicU64,
+    recent: RecentChanges,
     watchers: Watchers,
     /// Why this node receives no metadata, although others may.
     pub(crate) stalled: watch::Sender<Option<Sickness>>,
@@ -79,7 +80,7 @@ impl MetadataCopy {
         Arc::new(Self {
             state: RwLock::new(State::default()),
             applied,
-            queues_created: AtomicU64::new(0),
+            recent: RecentChanges::default(),
             watchers: Watchers::default(),
             stalled: watch::Sender::default(),
             topic_names: TopicNames::default(),
@@ -124,10 +125,10 @@ impl MetadataCopy {
         *self.applied.borrow()
     }
 
-    /// Returns an index at which all queues of this copy existed. It advances only with new queues
-    /// and snapshots.
-    pub fn queues_created(&self) -> MetadataIndex {
-        MetadataIndex::new(self.queues_created.load(Ordering::Relaxed))
+    /// Returns the last change of the queues and topics with these names, if another node may still
+    /// route without it.
+    pub fn recent_change(&self, names: &[&str]) -> Option<RecentChange> {
+        self.recent.last_of(names)
     }
 
     /// Returns a receiver of [`Self::applied`].
@@ -230,9 +231,7 @@ impl StateMachine for Machine {
                     if let Command::CreateTopic(topic) = &command {
                         self.copy.topic_names.add(&state, topic.id);
                     }
-                    if matches!(command, Command::CreateQueue(_)) {
-                        self.copy.queues_created.store(index.get(), Ordering::Relaxed);
-                    }
+                    self.copy.recent.note(index, &command);
                     (outcome, state.level())
                 };
                 if let Err(error) = self.copy.note_level(level) {
@@ -265,7 +264,7 @@ impl StateMachine for Machine {
         for topic in state.topics() {
             self.copy.topic_names.add(&state, topic.id);
         }
-        self.copy.queues_created.store(applied.get(), Ordering::Relaxed);
+        self.copy.recent.note_all(applied);
         *self.copy.state.write().unwrap_or_else(poisoned) = state;
         self.copy.watchers.notify_all();
         // After a restart, no entry may follow the snapshot for a long time.

@@ -14,6 +14,7 @@ use super::format::{self, Answer, Failure, LeaderCall, PeerCall};
 use crate::access::authorize::Caller;
 use crate::access::serving_node::ServingNode;
 use crate::error::BrokerError;
+use crate::labels::topic_name;
 use crate::limits;
 
 /// Sends a call to the leader of a partition, or runs `here` if this node leads it. Repeats the
@@ -118,10 +119,12 @@ pub(crate) async fn await_applied(local: &ServingNode, index: MetadataIndex) {
     local.awaited_index.fetch_max(index.get(), Ordering::Relaxed);
 }
 
-/// Like [`await_applied`], until no node routes without a queue that this one knows. A node that did
-/// would drop its messages from SNS and from AMQP's default exchange.
-pub(crate) async fn await_queues_known(local: &ServingNode) {
-    await_applied(local, local.metadata().queues_created()).await;
+/// Like [`await_applied`], until no node routes without a queue or a stream that this one knows. A node
+/// that did would drop its messages from SNS and from AMQP's default exchange.
+pub(crate) async fn await_queue_known(local: &ServingNode, name: &str) {
+    if let Some(change) = local.metadata().recent_change(&[name, &topic_name(name, 0)]) {
+        drop(tokio::time::timeout_at(change.settled_at, await_applied(local, change.index)).await);
+    }
 }
 
 /// Waits until a node has the metadata up to an index, or no node has reached it for so long that it

@@ -23,7 +23,7 @@ use crate::access::authorize::{Caller, Operation, Resource};
 use crate::access::serving_node::{ServingNode, shown};
 use crate::access::session::Session;
 use crate::error::{BrokerError, refused};
-use crate::forward::send::await_queues_known;
+use crate::forward::send::await_queue_known;
 use crate::labels;
 use crate::limits;
 use crate::parallel::in_parallel;
@@ -136,7 +136,7 @@ impl Queues {
             self.await_ledgers(local, &edit.name).await?;
         }
         if has_existed || (created.is_ok() && !edit.dry_run) {
-            await_queues_known(local).await;
+            await_queue_known(local, &edit.name).await;
         }
         created
     }

@@ -19,7 +19,7 @@ use crate::access::authorize::{Operation, Resource};
 use crate::access::serving_node::shown;
 use crate::access::session::Session;
 use crate::error::BrokerError;
-use crate::forward::send::await_queues_known;
+use crate::forward::send::await_queue_known;
 use crate::labels::{CREATED_FOR, TEMPORARY, is_topic_of};
 use crate::limits;
 
@@ -100,7 +100,7 @@ impl Queues {
         }
         // The call that has created the queue may still wait for its ledgers.
         self.describe_queue(session, name).await?.into_iter().try_for_each(|it| it.1.map(drop))?;
-        await_queues_known(local).await;
+        await_queue_known(local, name).await;
         Ok(false)
     }
 

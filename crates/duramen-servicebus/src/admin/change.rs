@@ -62,7 +62,7 @@ impl Call<'_> {
             if new.kind == Kind::Topic { Resource::Topic(&topic) } else { Resource::Queue(name) };
         self.user.authorize(Operation::Create, resource)?;
         if self.look_up(name)?.is_some() {
-            self.node.broker.metadata().spread_queues().await;
+            self.node.broker.metadata().spread_queue(name).await;
             return Ok(false);
         }
         new.set(CREATED, &self.now());

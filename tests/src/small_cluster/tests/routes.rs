@@ -5,8 +5,9 @@ use duramen_proto::v1::queue_service_client::QueueServiceClient;
 
 use super::*;
 
-/// Returns how long a follower takes to create a queue, and then to say that it exists, long after it
-/// has lost its link to another follower. If that one `is_isolated`, it has lost all its links.
+/// Returns how long a follower takes to create a queue, and to say that it exists just after another
+/// queue was created. It has long lost its link to another follower. If that one `is_isolated`, it has
+/// lost all its links.
 fn creation_times(is_isolated: bool) -> (Duration, Duration) {
     let (mut sim, _machines) = build(1, Duration::from_millis(1), Duration::from_secs(60), 0);
     let took = Rc::new(Cell::default());
@@ -34,10 +35,14 @@ fn creation_times(is_isolated: bool) -> (Duration, Duration) {
         let mut node = QueueServiceClient::new(channel);
         let start = Instant::now();
         node.create_queue(request.clone()).await?;
-        let created = Instant::now();
+        let creation = start.elapsed();
+        let other = v1::ChangeQueueRequest { queue: "replies".to_owned(), ..request.clone() };
+        let leader = Channel::new(&env, &format!("{}:7650", name(controller)));
+        QueueServiceClient::new(leader).create_queue(other).await?;
+        let start = Instant::now();
         let refusal = node.create_queue(request).await.unwrap_err();
         assert_eq!(refusal.code(), tonic::Code::AlreadyExists);
-        measured.set((created - start, created.elapsed()));
+        measured.set((creation, start.elapsed()));
         Ok(())
     });
     sim.run().unwrap();
