@@ -82,12 +82,12 @@ def assert_routed(publisher, reader, **options):
         assert next(reader)[2] == b"kept"
 
 
-@pytest.mark.parametrize("answer", ["created", "exists", "exists in Azure", "exists in Service Bus", "declared", "declared passively"])
+@pytest.mark.parametrize("answer", ["created", "exists", "exists in Azure", "exists in Service Bus", "has a URL", "declared", "declared passively"])
 def test_amqp_confirms_no_message_without_a_queue_that_another_node_has_confirmed(nodes, answer):
     def create():
         nodes.call("Queue", "CreateQueue", queue="jobs", topics=[{"topic": "jobs", "weight": 1}])
 
-    declarer, publisher = channel_at(nodes, 1), channel_at(nodes, 3)
+    declarer, publisher, sqs = channel_at(nodes, 1), channel_at(nodes, 3), connect(nodes.address("sqs"))
     nodes.run("topic create jobs --partitions 1")
     nodes.run("topic lead jobs --partition 0 --to 1")
     publisher.confirm_delivery()
@@ -107,6 +107,8 @@ def test_amqp_confirms_no_message_without_a_queue_that_another_node_has_confirme
         elif answer == "exists in Service Bus":
             with admin_client(bus_address(nodes)) as admin, pytest.raises(ResourceExistsError):
                 admin.create_queue("jobs")
+        elif answer == "has a URL":
+            sqs.get_queue_url(QueueName="jobs")
         else:
             declarer.queue_declare("jobs", passive=answer != "declared", durable=True)
         assert_routed(publisher, declarer.consume("jobs", inactivity_timeout=10))

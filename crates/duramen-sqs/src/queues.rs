@@ -105,6 +105,7 @@ impl Call {
 
     pub(crate) async fn queue_url(&self, request: &Parameters) -> Result<Value, Failure> {
         let queue = self.open(required("QueueName", &request.queue_name)?).await?;
+        self.broker.metadata().spread_queue(&queue.name).await;
         Ok(json!({ "QueueUrl": format::queue_url(&self.base_url, &queue.name) }))
     }
 
