@@ -124,6 +124,7 @@ pub(crate) async fn await_applied(local: &ServingNode, index: MetadataIndex) {
 pub(crate) async fn await_queue_known(local: &ServingNode, name: &str) {
     if let Some(change) = local.metadata().recent_change(&[name, &topic_name(name, 0)]) {
         drop(tokio::time::timeout_at(change.settled_at, await_applied(local, change.index)).await);
+        local.awaited_index.fetch_max(change.index.get(), Ordering::Relaxed);
     }
 }
 
