@@ -145,6 +145,7 @@ def test_amqp_returns_no_message_for_a_queue_that_another_node_has_revived(nodes
     with pytest.raises(pika.exceptions.UnroutableError):
         publisher.basic_publish("", "jobs", "without a queue", mandatory=True)
     with nodes.proxy.refusing(), ThreadPoolExecutor() as pool:
-        pool.submit(declare, second)
+        declaring = pool.submit(declare, second)
         wait_for(is_visible)
         assert_routed(publisher, first.consume("jobs", inactivity_timeout=10), mandatory=True)
+        declaring.result()
