@@ -7,7 +7,7 @@ use duramen_checker::{Observation, Options, ProducedBatch, Report, check};
 use duramen_client::{Client, ConsumerBatch};
 
 use super::Testbed;
-use crate::processes::{DEADLINE, Outcome, eventually};
+use crate::processes::{DEADLINE, Outcome};
 use crate::workload::{Reader, Recorder};
 
 /// An observer number that no node's observer uses.
@@ -78,8 +78,7 @@ pub async fn audit(
     let stored = Reader::new(recorder, 0).read_all(client, topic, DEADLINE).await?;
     let starts = client.admin().list_offsets(topic, &BTreeMap::new()).await?;
     // The nodes need a moment to find flipped bits. If they miss one, the check of the files fails.
-    let is_repaired = async || testbed.unsound().map_or(Ok(()), |id| Err(format!("{id}").into()));
-    drop(eventually("damaged replicas are replaced", is_repaired).await);
+    drop(testbed.wait_repaired().await);
     testbed.cluster.wait_in_sync(topic, testbed.replicas()).await?;
     let mut audit = Audit::default();
     match testbed.verify().await {

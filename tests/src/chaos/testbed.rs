@@ -297,6 +297,15 @@ impl Testbed {
         self.damaged.iter().find(|(_, replicas)| is_there(replicas)).map(|(id, _)| *id)
     }
 
+    /// Waits until all damaged replicas are replaced, and their files removed.
+    pub(super) async fn wait_repaired(&self) -> Outcome {
+        eventually("damaged replicas are replaced", async || match self.unsound() {
+            Some(id) => Err(format!("node {id} still has one").into()),
+            None => Ok(()),
+        })
+        .await
+    }
+
     /// Accepts reports from all nodes again, because all replicas are in sync. Nodes with
     /// undetected damage remain excluded.
     pub(super) fn trust_sound(&mut self) {

@@ -40,6 +40,7 @@ pub(super) async fn bit_errors(fixture: &mut Fixture) -> Outcome {
             flip_bit(&segment, bytes / 2)?;
             flipped += 2;
         }
+        fixture.testbed.damaged(victim, replica);
     }
     if flipped == 0 {
         return Err("no bit was flipped".into());
@@ -49,6 +50,7 @@ pub(super) async fn bit_errors(fixture: &mut Fixture) -> Outcome {
     fixture.serves().await?;
     // The damaged replicas are replaced first. Then the other nodes can restart, one after the
     // other.
+    fixture.testbed.wait_repaired().await?;
     fixture.testbed.cluster.wait_in_sync(TOPIC, 3).await?;
     for other in fixture.others(victim) {
         fixture.testbed.terminate(other).await?;
