@@ -4,7 +4,7 @@ import contextlib
 import socket
 import subprocess
 
-from tools.test_tools import CURRENT, java_command
+from tools.test_tools import REFERENCE, java_command
 
 from differential.stage import until
 from differential.wire import Node
@@ -47,8 +47,8 @@ def real_kafka(directory, nodes=3):
             }
             file = directory / f"{node}.properties"
             file.write_text(SETTINGS + "".join(f"{key}={value}\n" for key, value in own.items()))
-            subprocess.run(java_command(CURRENT, "kafka.tools.StorageTool", f"format -t differential -c {file}"), check=True)
-            process = stack.enter_context(subprocess.Popen(java_command(CURRENT, "kafka.Kafka", str(file))))
+            subprocess.run(java_command(REFERENCE, "kafka.tools.StorageTool", f"format -t differential -c {file}"), check=True)
+            process = stack.enter_context(subprocess.Popen(java_command(REFERENCE, "kafka.Kafka", str(file))))
             stack.callback(process.kill)
         for address in brokers:
             with contextlib.closing(Node(address)) as node:

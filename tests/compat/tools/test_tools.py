@@ -11,7 +11,9 @@ import pytest
 from conftest import Cluster
 
 HERE = Path(__file__).resolve().parent
-CURRENT = "4.2.0"
+CURRENT = "4.4.0"
+# The broker whose answers are recorded in differential/kafka-4.2.
+REFERENCE = "4.2.0"
 PACKAGE = "org.apache.kafka.tools"
 
 
@@ -21,7 +23,7 @@ def jars(version):
     target = HERE.parents[2] / "target/compat/tools" / version
     command = ["mvn", "--quiet", "--batch-mode", "dependency:copy-dependencies"]
     command += [f"-Dkafka.version={version}", f"-DoutputDirectory={target}"]
-    subprocess.run(command + ["-Pserver"] * (version == CURRENT), cwd=HERE, check=True)
+    subprocess.run(command + ["-Pserver"] * (version in (CURRENT, REFERENCE)), cwd=HERE, check=True)
     return f"{target}/*"
 
 
