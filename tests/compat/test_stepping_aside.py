@@ -44,7 +44,7 @@ def test_node_whose_disk_hangs_gets_no_replicas_and_gives_no_stale_answers(tmp_p
     def run(node, line):
         return servers.json(line, login=f"--servers {HOST}:{servers.port(node, GRPC)}")
 
-    subprocess.check_call(["cc", "-shared", "-fPIC", "-o", tmp_path / "syncs.so", Path(__file__).with_name("sick") / "syncs.c"])
+    subprocess.check_call(["cc", "-std=gnu23", "-shared", "-fPIC", "-o", tmp_path / "syncs.so", Path(__file__).with_name("sick") / "syncs.c"])
     program = tmp_path / "preloaded"
     program.write_text(f"#!/bin/sh\nLD_PRELOAD=./syncs.so SYNC_DELAY_FILE=delay-$3 exec '{PROGRAM}' \"$@\"\n")
     program.chmod(0o700)

@@ -54,7 +54,7 @@ def parse():
 def run_isolated(options, name, data):
     logs = options.logs / name if options.logs else data
     logs.mkdir(parents=True, exist_ok=True)
-    subprocess.check_call(["cc", "-shared", "-fPIC", "-o", data / "syncs.so", Path(__file__).with_name("syncs.c")])
+    subprocess.check_call(["cc", "-std=gnu23", "-shared", "-fPIC", "-o", data / "syncs.so", Path(__file__).with_name("syncs.c")])
     network.start()
     trial = Trial(options, data, logs)
     try:

@@ -7,7 +7,7 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
-enum { STEP_MS = 100 };
+constexpr int STEP_MS = 100;
 
 static int sync_late(long call, int fd) {
     const char *path = getenv("SYNC_DELAY_FILE");
