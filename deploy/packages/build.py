@@ -106,7 +106,7 @@ def wheel(out, version, files):
         "pytest_duramen.py": (HERE / "pytest_duramen.py").read_bytes(),
         f"duramen-{version}.data/scripts/duramen": files["bin/duramen"],
         f"{info}/LICENSE": files["share/doc/duramen/copyright"],
-        f"{info}/METADATA": f"{metadata}Requires-Python: >=3.9\n".encode(),
+        f"{info}/METADATA": f"{metadata}Requires-Python: >=3.15\n".encode(),
         f"{info}/WHEEL": f"Wheel-Version: 1.0\nGenerator: duramen\nRoot-Is-Purelib: false\n{tags}".encode(),
         f"{info}/entry_points.txt": b"[pytest11]\nduramen = pytest_duramen\n",
     }

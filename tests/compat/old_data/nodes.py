@@ -47,7 +47,7 @@ class Nodes:
         if full:
             self.run("certs create " + " ".join(f"--node {node}={host}" for node in range(1, NODES_MAX + 1)))
 
-    def __enter__(self) -> "Nodes":
+    def __enter__(self) -> Nodes:
         return self
 
     def __exit__(self, *_: object) -> None:

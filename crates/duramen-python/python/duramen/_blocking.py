@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import Unpack
 
 from . import _native
-from ._common import ClientBase, Data, GroupConsumerBase, Handle, Headers, Loops, Seconds, SendOptions, SessionBase, T, WorkerBase
+from ._common import ClientBase, Data, GroupConsumerBase, Handle, Headers, Loops, Seconds, SendOptions, SessionBase, WorkerBase
 from ._handlers import HandlerThreads
 from ._native import Delivery, Message, Outcome, Record
 from ._unflushed import ProducerBase
@@ -101,7 +101,7 @@ class Consumer(Resource[_native.Consumer]):
         """Like `records`, with lists of the records that are available at once."""
         return Loops(lambda: self._loop(self._native.next_batch, self._native.begin(max_records, timeout)))
 
-    def _loop(self, take: Callable[[int], T | None], number: int) -> Iterator[T]:
+    def _loop[T](self, take: Callable[[int], T | None], number: int) -> Iterator[T]:
         while True:
             if (item := take(number)) is not None:
                 yield item

@@ -3,25 +3,20 @@
 import logging
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
-from typing import Any, Generic, Literal, ParamSpec, Protocol, TypeAlias, TypedDict, TypeVar
+from typing import Any, Literal, Protocol, TypedDict
 
 from . import _native
 from ._values import Metrics
 
-Data: TypeAlias = bytes | bytearray | memoryview | str
-Headers: TypeAlias = Mapping[str, Data | None] | Iterable[tuple[str, Data | None]]
-Position: TypeAlias = Literal["earliest", "latest"] | int | datetime
-Seconds: TypeAlias = float | timedelta
+type Data = bytes | bytearray | memoryview | str
+type Headers = Mapping[str, Data | None] | Iterable[tuple[str, Data | None]]
+type Position = Literal["earliest", "latest"] | int | datetime
+type Seconds = float | timedelta
 
 
 class Closable(Protocol):
     def close(self) -> _native.Call[None]: ...
 
-
-P = ParamSpec("P")
-T = TypeVar("T")
-N = TypeVar("N")
-C = TypeVar("C", bound=Closable)
 
 log = logging.getLogger("duramen")
 
@@ -48,7 +43,7 @@ def make_outcome(kind: str, arguments: Mapping[str, Any]) -> _native.Outcome:
     return outcome
 
 
-class Handle(Generic[N]):
+class Handle[N]:
     """Wraps an object of the extension module."""
 
     def __init__(self, native: N) -> None:
@@ -57,7 +52,7 @@ class Handle(Generic[N]):
         self._native = native
 
 
-class Loops(Generic[T]):
+class Loops[T]:
     """Begins a loop for each `for`. Resuming an iterator after an exception would count the failed record as processed."""
 
     def __init__(self, begin: Callable[[], Iterator[T]]) -> None:
@@ -67,7 +62,7 @@ class Loops(Generic[T]):
         return self._begin()
 
 
-class AsyncLoops(Generic[T]):
+class AsyncLoops[T]:
     """Like `Loops`, for `async for`."""
 
     def __init__(self, begin: Callable[[], AsyncIterator[T]]) -> None:

@@ -8,12 +8,12 @@ import sqlite3
 from collections.abc import Awaitable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from datetime import timedelta
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Protocol
 
 from ._common import Seconds
 from .errors import InvalidError
 
-Location: TypeAlias = str | os.PathLike[str]
+type Location = str | os.PathLike[str]
 
 _WAIT_SECONDS = 30
 # These apply unless the connection string sets them. They end the wait for a server that is gone.

@@ -2,7 +2,7 @@ from collections.abc import Iterable, Mapping
 from datetime import datetime, timedelta
 from re import Pattern
 from types import GenericAlias
-from typing import Generic, Literal, Self, TypeAlias, TypeVar, final
+from typing import Literal, Self, final
 
 from _typeshed import StrPath
 from typing_extensions import disjoint_base
@@ -34,12 +34,11 @@ __all__ = [
     "take_log",
 ]
 
-_T_co = TypeVar("_T_co", covariant=True)
 # A time, an offset for all partitions, or an offset for each partition.
-_Limit: TypeAlias = datetime | int | Mapping[int, int] | None
-_Fields: TypeAlias = tuple[Data | None, Data | None, Headers | None, int | None, datetime | None]
-_OutOfRange: TypeAlias = Literal["error", "earliest", "latest"]
-_Setting: TypeAlias = str | float | bool
+type _Limit = datetime | int | Mapping[int, int] | None
+type _Fields = tuple[Data | None, Data | None, Headers | None, int | None, datetime | None]
+type _OutOfRange = Literal["error", "earliest", "latest"]
+type _Setting = str | float | bool
 
 def take_log() -> list[tuple[int, str]]: ...
 def connect(
@@ -447,9 +446,9 @@ class Output:
     def __hash__(self) -> int: ...
 
 @final
-class Call(Generic[_T_co]):
+class Call[T]:
     def __class_getitem__(cls, key: object) -> GenericAlias: ...
-    def poll(self, wakeups: Wakeups, token: int) -> tuple[_T_co] | None: ...
+    def poll(self, wakeups: Wakeups, token: int) -> tuple[T] | None: ...
     def cancel(self) -> None: ...
 
 @final

@@ -2,7 +2,7 @@
 
 import secrets
 from collections.abc import Sequence
-from typing import Literal, NamedTuple, TypeAlias
+from typing import Literal, NamedTuple
 
 from ._database import Database, Link
 from ._outbox_rows import Row
@@ -10,7 +10,7 @@ from ._outbox_rows import Row
 # The topic for the numbers of batches has this name, and the groups and transactional ids begin with it.
 PREFIX = "duramen-outbox"
 # What a failed row holds back: the later rows of its key, or all rows of a topic that is refused or full.
-Holds: TypeAlias = Literal["key", "topic", "full topic"]
+type Holds = Literal["key", "topic", "full topic"]
 
 
 class LeaseLostError(Exception):

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from functools import update_wrapper
 from typing import Concatenate, Self
 
-from ._common import C, Handle, N, P, T, forward_log
+from ._common import Closable, Handle, forward_log
 from ._native import Call, Wakeups
 
 # Each wait has its own socket, because a signal handler may wait while its thread already does.
@@ -14,7 +14,7 @@ _idle: list[Wakeups] = []
 _TICK_SECONDS = 0.2
 
 
-def wait(call: Call[T]) -> T:
+def wait[T](call: Call[T]) -> T:
     wakeups = _take_wakeups()
     try:
         while True:
@@ -49,7 +49,7 @@ def _sleep(wakeups: Wakeups) -> None:
     poller.poll(_TICK_SECONDS * 1000)
 
 
-class Resource(Handle[C]):
+class Resource[C: Closable](Handle[C]):
     def close(self) -> None:
         """Finishes the pending work and closes the object, as the end of a `with` block does."""
         wait(self._native.close())
@@ -61,13 +61,13 @@ class Resource(Handle[C]):
         self.close()
 
 
-def method(start: Callable[Concatenate[N, P], Call[T]]) -> Callable[Concatenate[Handle[N], P], T]:
+def method[N, **P, T](start: Callable[Concatenate[N, P], Call[T]]) -> Callable[Concatenate[Handle[N], P], T]:
     return update_wrapper(lambda self, /, *args, **options: wait(start(self._native, *args, **options)), start)
 
 
-def opener(start: Callable[Concatenate[N, P], Call[C]], wrap: Callable[[C], T]) -> Callable[Concatenate[Handle[N], P], T]:
+def opener[N, **P, C: Closable, T](start: Callable[Concatenate[N, P], Call[C]], wrap: Callable[[C], T]) -> Callable[Concatenate[Handle[N], P], T]:
     return update_wrapper(lambda self, /, *args, **options: wrap(wait(start(self._native, *args, **options))), start)
 
 
-def constructor(start: Callable[P, Call[C]], wrap: Callable[[C], T]) -> Callable[P, T]:
+def constructor[**P, C: Closable, T](start: Callable[P, Call[C]], wrap: Callable[[C], T]) -> Callable[P, T]:
     return update_wrapper(lambda *args, **options: wrap(wait(start(*args, **options))), start)

@@ -3,10 +3,10 @@
 import asyncio
 from collections.abc import Callable, Coroutine, Generator
 from functools import update_wrapper
-from typing import Any, Concatenate, Generic, Self, TypeVar
+from typing import Any, Concatenate, Self
 from weakref import WeakKeyDictionary
 
-from ._common import C, Handle, N, P, T, forward_log
+from ._common import Closable, Handle, forward_log
 from ._native import Call, Wakeups
 
 
@@ -39,7 +39,7 @@ class _Waiters:
 _loops: WeakKeyDictionary[asyncio.AbstractEventLoop, _Waiters] = WeakKeyDictionary()
 
 
-async def wait(call: Call[T]) -> T:
+async def wait[T](call: Call[T]) -> T:
     loop, token = asyncio.get_running_loop(), id(call)
     waiters = _loops.get(loop)
     if waiters is None or waiters.wakeups.is_inherited():
@@ -56,7 +56,7 @@ async def wait(call: Call[T]) -> T:
         waiters.futures.pop(token, None)
 
 
-class Resource(Handle[C]):
+class Resource[C: Closable](Handle[C]):
     async def close(self) -> None:
         """Finishes the pending work and closes the object, as the end of an `async with` block does."""
         await wait(self._native.close())
@@ -68,13 +68,10 @@ class Resource(Handle[C]):
         await self.close()
 
 
-R = TypeVar("R", bound=Resource[Any])
-
-
-class Opening(Generic[R]):
+class Opening[R: Resource[Any]]:
     """Opens an object, either with `await` or with `async with`."""
 
-    def __init__(self, start: Callable[[], Call[C]], wrap: Callable[[C], R]) -> None:
+    def __init__[C: Closable](self, start: Callable[[], Call[C]], wrap: Callable[[C], R]) -> None:
         self._start, self._wrap = start, wrap
 
     def __await__(self) -> Generator[Any, None, R]:
@@ -88,21 +85,23 @@ class Opening(Generic[R]):
         await self._opened.__aexit__(*exception)
 
 
-def method(start: Callable[Concatenate[N, P], Call[T]]) -> Callable[Concatenate[Handle[N], P], Coroutine[Any, Any, T]]:
+def method[N, **P, T](start: Callable[Concatenate[N, P], Call[T]]) -> Callable[Concatenate[Handle[N], P], Coroutine[Any, Any, T]]:
     async def call(self: Handle[N], /, *args: P.args, **options: P.kwargs) -> T:
         return await wait(start(self._native, *args, **options))
 
     return update_wrapper(call, start)
 
 
-def eager_method(start: Callable[Concatenate[N, P], Call[T]]) -> Callable[Concatenate[Handle[N], P], Coroutine[Any, Any, T]]:
+def eager_method[N, **P, T](start: Callable[Concatenate[N, P], Call[T]]) -> Callable[Concatenate[Handle[N], P], Coroutine[Any, Any, T]]:
     """Like `method`, but the call begins before it is awaited. So it cannot vanish with a task that is cancelled before its first step."""
     return update_wrapper(lambda self, /, *args, **options: wait(start(self._native, *args, **options)), start)
 
 
-def opener(start: Callable[Concatenate[N, P], Call[C]], wrap: Callable[[C], R]) -> Callable[Concatenate[Handle[N], P], Opening[R]]:
+def opener[N, **P, C: Closable, R: Resource[Any]](
+    start: Callable[Concatenate[N, P], Call[C]], wrap: Callable[[C], R]
+) -> Callable[Concatenate[Handle[N], P], Opening[R]]:
     return update_wrapper(lambda self, /, *args, **options: Opening(lambda: start(self._native, *args, **options), wrap), start)
 
 
-def constructor(start: Callable[P, Call[C]], wrap: Callable[[C], R]) -> Callable[P, Opening[R]]:
+def constructor[**P, C: Closable, R: Resource[Any]](start: Callable[P, Call[C]], wrap: Callable[[C], R]) -> Callable[P, Opening[R]]:
     return update_wrapper(lambda *args, **options: Opening(lambda: start(*args, **options), wrap), start)

@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import Any, Unpack
 
 from . import _native
-from ._common import AsyncLoops, ClientBase, Data, GroupConsumerBase, Handle, Headers, Seconds, SendOptions, SessionBase, T, WorkerBase
+from ._common import AsyncLoops, ClientBase, Data, GroupConsumerBase, Handle, Headers, Seconds, SendOptions, SessionBase, WorkerBase
 from ._handlers_async import HandlerTasks
 from ._native import Delivery, Message, Outcome, Record
 from ._unflushed import ProducerBase
@@ -112,10 +112,10 @@ class Appender(Resource[_native.Appender]):
     append = method(_native.Appender.append)
 
 
-class _Loop(AsyncIterator[T]):
+class _Loop[T](AsyncIterator[T]):
     """Unlike a generator, it can continue after a cancelled step."""
 
-    def __init__(self, consumer: "Consumer", take: Callable[[int], T | None], size: int, timeout: Seconds | None) -> None:
+    def __init__(self, consumer: Consumer, take: Callable[[int], T | None], size: int, timeout: Seconds | None) -> None:
         self._number = consumer._native.begin(size, timeout)
         self._consumer, self._take, self._size, self._taken = consumer, take, size, 0
 

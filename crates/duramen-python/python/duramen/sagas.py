@@ -10,7 +10,7 @@ import json
 import time
 from collections.abc import Callable, Mapping
 from datetime import timedelta
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 from ._common import Data, Headers, Seconds
 from ._lineage import following
@@ -65,8 +65,7 @@ class Step:
         self.is_complete = True
 
 
-_Handler: TypeAlias = Callable[[Step], None]
-_H = TypeVar("_H", bound=_Handler)
+type _Handler = Callable[[Step], None]
 
 
 class Saga:
@@ -78,12 +77,12 @@ class Saga:
     def __init__(self) -> None:
         self._handlers: dict[str, _Handler] = {}
 
-    def on(self, kind: str) -> Callable[[_H], _H]:
+    def on[H: _Handler](self, kind: str) -> Callable[[H], H]:
         """Decorates the handler for the messages with this header `type`, and for the timeout with this name."""
         if not isinstance(kind, str):
             raise TypeError('write @saga.on("TYPE")')
 
-        def register(handler: _H) -> _H:
+        def register(handler: H) -> H:
             if inspect.iscoroutinefunction(handler):
                 raise TypeError("the handler of a saga must not be async; to call a service, send it a message")
             if kind in self._handlers:

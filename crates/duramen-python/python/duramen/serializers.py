@@ -7,13 +7,11 @@ import importlib
 import json
 from collections.abc import Mapping
 from types import ModuleType
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from ._native import Output, Record
 
 __all__ = ["Avro", "Json", "JsonSchema", "Protobuf"]
-
-_T = TypeVar("_T")
 
 
 class Json:
@@ -27,7 +25,7 @@ class Json:
         return None if record.value is None else json.loads(record.value)
 
 
-class _Registered(Generic[_T]):
+class _Registered[T]:
     """The values of one topic. The first call for each schema asks the registry and blocks, also under asyncio."""
 
     _serializer: Any
@@ -39,12 +37,12 @@ class _Registered(Generic[_T]):
         self._registry = _load("schema_registry", extra).SchemaRegistryClient(settings)
         self._context = _load("serialization", extra).SerializationContext(topic, "value")
 
-    def encode(self, value: _T) -> bytes:
+    def encode(self, value: T) -> bytes:
         encoded: bytes = self._serializer(value, self._context)
         return encoded
 
-    def decode(self, record: Record | Output) -> _T | None:
-        decoded: _T | None = self._deserializer(record.value, self._context)
+    def decode(self, record: Record | Output) -> T | None:
+        decoded: T | None = self._deserializer(record.value, self._context)
         return decoded
 
 
@@ -66,10 +64,10 @@ class JsonSchema(_Registered[Any]):
         self._deserializer = self._format.JSONDeserializer(schema, schema_registry_client=self._registry)
 
 
-class Protobuf(_Registered[_T]):
+class Protobuf[T](_Registered[T]):
     """Like `Avro`, for the messages of a generated class."""
 
-    def __init__(self, registry: str | Mapping[str, Any], topic: str, message_type: type[_T]) -> None:
+    def __init__(self, registry: str | Mapping[str, Any], topic: str, message_type: type[T]) -> None:
         super().__init__(registry, topic, "protobuf", "protobuf")
         self._serializer = self._format.ProtobufSerializer(message_type, self._registry)
         self._deserializer = self._format.ProtobufDeserializer(message_type, {}, self._registry)

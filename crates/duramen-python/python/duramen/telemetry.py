@@ -4,7 +4,7 @@ import inspect
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
-from typing import TypeVar, cast
+from typing import cast
 
 from opentelemetry import trace
 from opentelemetry.context import Context
@@ -16,11 +16,10 @@ from ._native import Message, Outcome, Record
 __all__ = ["processing", "sending", "traced"]
 
 _Result = Outcome | None
-_Handler = TypeVar("_Handler", bound=Callable[[Message], _Result | Awaitable[_Result]])
 _PROPAGATOR = TraceContextTextMapPropagator()
 
 
-def traced(handler: _Handler, tracer: trace.Tracer | None = None) -> _Handler:
+def traced[Handler: Callable[[Message], _Result | Awaitable[_Result]]](handler: Handler, tracer: trace.Tracer | None = None) -> Handler:
     """Wraps the handler of a worker, or a saga. Each attempt runs in a span, which is the parent of its outputs, its reply and its rows in an outbox."""
 
     def run(message: Message) -> _Result:
@@ -32,7 +31,7 @@ def traced(handler: _Handler, tracer: trace.Tracer | None = None) -> _Handler:
             return _finish(span, message, await cast(Awaitable[_Result], handler(message)))
 
     is_async = inspect.iscoroutinefunction(handler) or inspect.iscoroutinefunction(type(handler).__call__)
-    return cast(_Handler, run_async if is_async else run)
+    return cast(Handler, run_async if is_async else run)
 
 
 @contextmanager
