@@ -31,22 +31,24 @@ def feature_lines(root: Path) -> set[str]:
     return lines
 
 
-def libraries(root: Path, features: list[str]) -> dict[str, Path]:
-    """Checks the SDK alone, so that it lacks the server's features. Returns the metadata file of each crate."""
+def libraries(root: Path, features: list[str]) -> tuple[dict[str, Path], set[Path]]:
+    """Checks the SDK alone, so that it lacks the server's features. Returns each crate's metadata file, and the directories of all outputs."""
     command = "cargo check --quiet --locked --profile=tool -p duramen-client --no-default-features --message-format=json-render-diagnostics"
     output = subprocess.check_output([*command.split(), "--features", ",".join(features)], cwd=root)
-    found = {}
+    found: dict[str, Path] = {}
+    directories: set[Path] = set()
     for message in map(json.loads, output.splitlines()):
         for file in message.get("filenames", []):
+            directories.add(Path(file).parent)
             if file.endswith(".rmeta"):
                 found[message["target"]["name"]] = Path(file)
-    return found
+    return found, directories
 
 
 def compiles(root: Path, program: Path, features: list[str]) -> bool:
-    crates = libraries(root, features)
+    crates, directories = libraries(root, features)
     command = ["rustc", "--edition=2024", "--crate-type=lib", "--emit=metadata", "--allow=warnings", str(program)]
-    command.append(f"-Ldependency={crates['duramen_client'].parent}")
+    command.extend(f"-Ldependency={directory}" for directory in directories)
     command.extend(f"--extern={name}={file}" for name, file in crates.items())
     with tempfile.TemporaryDirectory() as output:
         return subprocess.run([*command, "--out-dir", output], cwd=root).returncode == 0
