@@ -56,7 +56,7 @@ struct Shared {
 pub fn run(change: Change, seed: u64, cut_after: Option<Duration>) -> Result<Duration, SimError> {
     let (mut sim, machines) = build(seed, Duration::from_millis(2), DURATION_MAX, 0);
     let random = SeededRandom::new(seed);
-    let removed = Some(1 + random.below(NODES)).filter(|_| change == Change::Remove);
+    let removed = (change == Change::Remove).then_some(1 + random.below(NODES));
     for (node, machine) in &machines {
         machine.may_stop.set(Some(*node) == removed);
     }

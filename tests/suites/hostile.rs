@@ -1,7 +1,5 @@
 //! Hostile and paused clients must not harm the node or other clients.
 
-#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
-
 use std::time::Duration;
 
 use bytes::Bytes;

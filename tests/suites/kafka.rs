@@ -1,8 +1,6 @@
 //! Tests the Kafka listener with the messages of another implementation. `cargo xtask compat` tests
 //! it with real clients.
 
-#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
-
 mod external;
 mod groups;
 mod records;

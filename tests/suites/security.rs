@@ -1,7 +1,5 @@
 //! Tests the listeners of a secured node.
 
-#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
-
 #[path = "security/audit.rs"]
 mod audit;
 #[path = "security/grpc.rs"]

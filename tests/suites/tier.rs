@@ -24,8 +24,6 @@
 //! | 20 | `topic_is_deleted_during_an_upload_and_created_again` |
 //! | 22, without credentials | `followers_trim_and_then_stay_idle` |
 
-#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
-
 mod deletions;
 mod epochs;
 mod exhausted;

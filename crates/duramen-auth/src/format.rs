@@ -10,7 +10,7 @@ macro_rules! encoded {
             /// Encodes the value.
             #[must_use]
             pub fn encode(&self) -> Vec<u8> {
-                postcard::to_allocvec(self).expect("all lengths are known")
+                postcard::to_vec(self).expect("all lengths are known")
             }
 
             /// Decodes a value.

@@ -1,7 +1,7 @@
 //! Prints the records of a topic and exits at its end. `consume TOPIC -f` waits for new records.
 //!
 //! `DURAMEN_SERVERS` contains the servers, separated by commas.
-#![expect(clippy::print_stdout, reason = "an example prints its results")]
+#![allow(clippy::print_stdout, reason = "an example prints its results")]
 
 use std::error::Error;
 

@@ -1,7 +1,7 @@
 //! Stores each line `CUSTOMER ORDER` of stdin in the topic `orders`, and prints its result.
 //!
 //! `DURAMEN_SERVERS` contains the servers, separated by commas.
-#![expect(clippy::print_stdout, reason = "an example prints its results")]
+#![allow(clippy::print_stdout, reason = "an example prints its results")]
 
 use std::error::Error;
 

@@ -2,7 +2,7 @@
 //! and the orders of one customer in order. Start several processes to share the work.
 //!
 //! `DURAMEN_SERVERS` contains the servers, separated by commas.
-#![expect(clippy::print_stdout, reason = "an example prints its results")]
+#![allow(clippy::print_stdout, reason = "an example prints its results")]
 
 use std::error::Error;
 use std::time::Duration;

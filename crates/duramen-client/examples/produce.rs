@@ -2,7 +2,7 @@
 //! necessary.
 //!
 //! `DURAMEN_SERVERS` contains the servers, separated by commas.
-#![expect(clippy::print_stdout, reason = "an example prints its results")]
+#![allow(clippy::print_stdout, reason = "an example prints its results")]
 
 use std::error::Error;
 

@@ -17,7 +17,7 @@ pub fn text(header: &[&str], rows: Vec<Vec<String>>) -> String {
     let escaped = |row: Vec<String>| row.into_iter().map(|cell| escape::line(&cell).into_owned());
     let rows = rows.into_iter().map(|row| escaped(row).collect::<Vec<_>>());
     let mut table = Table::new();
-    table.load_preset(presets::NOTHING).set_header(header).add_rows(rows);
+    table.load_style(presets::NOTHING).set_header(header).add_rows(rows);
     for column in table.column_iter_mut() {
         column.set_padding((0, 2));
     }

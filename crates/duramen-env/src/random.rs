@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::{Mutex, PoisonError};
 
-use rand::{RngCore, SeedableRng, TryRngCore};
+use rand::{Rng, SeedableRng, TryRng};
 use rand_xoshiro::Xoshiro256PlusPlus;
 
 /// Source of randomness.
@@ -30,7 +30,7 @@ pub struct RealRandom;
 
 impl Random for RealRandom {
     fn fill(&self, buffer: &mut [u8]) {
-        rand::rngs::OsRng.try_fill_bytes(buffer).expect("the operating system gives random bytes");
+        rand::rngs::SysRng.try_fill_bytes(buffer).expect("the operating system gives random bytes");
     }
 }
 

@@ -252,7 +252,7 @@ impl Session {
             let key = (topic.clone(), data.partition_index);
             let Some(known) = self.partitions.get_mut(&key) else { return true };
             let offsets = [data.high_watermark, data.last_stable_offset, data.log_start_offset];
-            let told = Some(offsets).filter(|_| !is_referral_or_error(data));
+            let told = (!is_referral_or_error(data)).then_some(offsets);
             let is_news = std::mem::replace(&mut known.told, told) != told || told.is_none();
             if !data.records.is_empty() {
                 self.turn += 1;

@@ -50,14 +50,14 @@ impl Element {
                     let child = std::mem::replace(&mut current, parents.pop()?);
                     current.children.push(child);
                 }
-                Event::Text(part) => current.text.push_str(&part.decode().ok()?),
+                Event::Text(part) => current.text.push_str(&part),
                 Event::CData(part) => {
-                    current.text.push_str(&part.decode().ok()?);
+                    current.text.push_str(&part);
                     current.was_simplified = true;
                 }
                 Event::GeneralRef(name) => match name.resolve_char_ref().ok()? {
                     Some(character) => current.text.push(character),
-                    None => current.text.push_str(resolve_xml_entity(&name.decode().ok()?)?),
+                    None => current.text.push_str(resolve_xml_entity(&name)?),
                 },
                 Event::Decl(_) | Event::Comment(_) => {}
                 Event::Eof if parents.is_empty() && current.children.len() == 1 => {
@@ -69,12 +69,12 @@ impl Element {
     }
 
     fn of(tag: &BytesStart<'_>) -> Option<Self> {
-        let mut element = Self::named(without_prefix(tag.name().into_inner())?);
+        let mut element = Self::named(without_prefix(tag.name().into_inner()));
         element.was_simplified = tag.name().prefix().is_some();
         for attribute in tag.attributes().with_checks(false) {
             let attribute = attribute.ok()?;
-            if attribute.key.local_name().into_inner() == b"type" {
-                without_prefix(&attribute.value)?.clone_into(&mut element.kind);
+            if attribute.key.local_name().into_inner() == "type" {
+                without_prefix(&attribute.value).clone_into(&mut element.kind);
             }
         }
         Some(element)
@@ -100,8 +100,8 @@ impl Element {
     }
 }
 
-fn without_prefix(name: &[u8]) -> Option<&str> {
-    str::from_utf8(name).ok()?.rsplit(':').next()
+fn without_prefix(name: &str) -> &str {
+    name.rsplit_once(':').map_or(name, |(_, local)| local)
 }
 
 /// Whether XML 1.0 can contain a character.

@@ -8,19 +8,24 @@ mod format;
 mod import;
 mod outline;
 
+use std::convert::Infallible;
+
 use duramen_record::{BatchError, BuildError};
 
 pub use self::export::{ExportSource, ExportedPage};
 pub use self::import::ImportTarget;
 pub use self::outline::PageOutline;
-use crate::error::ReadError;
+use crate::error::{ReadError, Undecodable};
 
 /// Why a page could not be exported or imported.
 #[derive(Debug, thiserror::Error)]
 pub enum PageError {
     /// The bytes are not a page or a cursor.
     #[error("the bytes are malformed")]
-    Malformed(#[from] postcard::Error),
+    Malformed(#[from] Undecodable),
+    /// An item or a cursor refuses to be serialized.
+    #[error("could not encode a page")]
+    Unencodable(#[from] postcard::SerializerError<Infallible, Infallible>),
     /// A record of the page is invalid.
     #[error("a record is invalid")]
     Record(#[from] BatchError),

@@ -72,12 +72,16 @@ impl QueueError {
     }
 }
 
+/// Why postcard could not decode a slice.
+pub(crate) type Undecodable =
+    postcard::DeserializerError<postcard::UnexpectedEnd, std::convert::Infallible>;
+
 /// Why a ledger entry or a snapshot of ledgers is not readable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The bytes are not a list of changes.
     #[error("could not decode a change of a ledger")]
-    Malformed(#[from] postcard::Error),
+    Malformed(#[from] Undecodable),
     /// The changes open more messages than any leader does.
     #[error("the ledgers have too many open messages")]
     TooManyMessages,

@@ -457,8 +457,8 @@ impl Encoder {
 
     fn flush(&mut self) {
         if let Some(change) = self.last.take() {
-            let extended = postcard::to_extend(&change, std::mem::take(&mut self.bytes));
-            self.bytes = extended.expect("a vector has room for every change");
+            postcard::to_extend(&change, &mut self.bytes)
+                .expect("a vector has room for every change");
         }
     }
 

@@ -27,7 +27,7 @@ pub const DECODERS: &[Decoder] = &[
     Decoder {
         name: "raft-vote",
         run: |bytes| round_trip(bytes, Record::decode, Record::encode),
-        seeds: || records().chunks_exact(64).map(<[u8]>::to_vec).collect(),
+        seeds: || records().as_chunks::<64>().0.iter().map(Vec::from).collect(),
         seal: Some(seal_records),
         memory: MemoryLimit::FIELDS,
     },
@@ -170,7 +170,7 @@ fn records() -> Vec<u8> {
 
 fn seal_votes(bytes: &mut [u8]) {
     let Some((head, records)) = bytes.split_first_chunk_mut::<1024>() else { return };
-    for slot in head.chunks_exact_mut(512) {
+    for slot in head.as_chunks_mut::<512>().0 {
         let crc = crc32fast::hash(&slot[..508]);
         slot[508..].copy_from_slice(&crc.to_le_bytes());
     }
@@ -178,7 +178,7 @@ fn seal_votes(bytes: &mut [u8]) {
 }
 
 fn seal_records(bytes: &mut [u8]) {
-    for record in bytes.chunks_exact_mut(64) {
+    for record in bytes.as_chunks_mut::<64>().0 {
         // Empty records stay empty.
         if record.iter().any(|byte| *byte != 0) {
             let crc = crc32fast::hash(&record[..60]);

@@ -8,7 +8,7 @@ use crate::change::{Change, TopologyError};
 use crate::topology::Topology;
 
 fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_allocvec(value).expect("a vector has room for every value")
+    postcard::to_vec(value).expect("a vector has room for every value")
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 /// Encodes a value.
 #[must_use]
 pub fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_allocvec(value).expect("a vector has room for every value")
+    postcard::to_vec(value).expect("a vector has room for every value")
 }
 
 /// Decodes a value. Returns `None` unless the bytes are exactly one value.

@@ -13,7 +13,6 @@ use duramen_command::error::CliError;
 use duramen_command::outage;
 
 /// Runs the command and returns its exit code.
-#[must_use]
 pub fn main() -> ExitCode {
     match run() {
         Ok(()) => ExitCode::SUCCESS,

@@ -1,7 +1,5 @@
 //! Tests conditional appends as a generated gRPC client sends them.
 
-#![expect(clippy::unwrap_used, clippy::panic, reason = "test helpers may panic")]
-
 mod counter;
 
 use bytes::Bytes;

@@ -1,7 +1,5 @@
 //! Clusters that grow, lose machines for good, get new ones and shrink.
 
-#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
-
 use duramen_client::{
     Client, GroupOffset, NamedPartition, NewTopic, NodeId, Offset, PartitionId, TopicDescription,
 };

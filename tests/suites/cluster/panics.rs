@@ -1,8 +1,6 @@
 //! Tests that a panic in the handling of a request ends only that request. The node continues to
 //! serve other clients.
 
-#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
-
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;

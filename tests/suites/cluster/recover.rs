@@ -1,7 +1,5 @@
 //! Clusters that lose a majority for good, and continue after `cluster recover`.
 
-#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
-
 use std::ops::Range;
 
 use duramen_client::{GroupOffset, NamedPartition, NewTopic, Offset, PartitionId};

@@ -24,7 +24,6 @@ const ROUTES: [(&str, [u16; 4]); 7] = [
 const PATIENCE: Duration = Duration::from_secs(8);
 
 /// Requests every page while silent connections try to occupy the listener.
-#[expect(clippy::print_stdout, reason = "reports the size of the table")]
 pub(crate) async fn check_routes(address: &str, ca: &[u8], denied: &str, allowed: &str) -> Outcome {
     let net =
         TlsNet::new(Env::real().net, ClientTls { ca: Some(ca), identity: None })?.without_http2();

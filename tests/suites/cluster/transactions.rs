@@ -1,7 +1,5 @@
 //! Tests the transactions of the Rust SDK.
 
-#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
-
 mod generated;
 
 use std::time::Duration;

@@ -1,7 +1,5 @@
 //! A coordinator that its members reach, but its followers do not. Runs in simulated time.
 
-#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
-
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;

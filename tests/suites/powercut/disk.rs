@@ -1,5 +1,4 @@
 //! Tests the FUSE disk with the operations that the product uses.
-#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};

@@ -1,6 +1,6 @@
 //! Record values that do not compress.
 
-use rand::{RngCore, SeedableRng, rngs::SmallRng};
+use rand::{Rng, SeedableRng, rngs::SmallRng};
 
 /// Size of the pool. Larger than the window of common compressors, so that they find no repetition.
 const POOL_BYTES: usize = 8 << 20;

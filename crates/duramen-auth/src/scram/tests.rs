@@ -160,7 +160,7 @@ fn iterations_and_salt_have_limits() {
     assert_eq!([error(0, 4096), error(SALT_BYTES_MAX + 1, 4096)], [Some(ScramError::Length); 2]);
     assert_eq!(Verifier::from_salted(Sha512, &SALTED, b"s", 4096), Err(ScramError::Length));
     let endless = Verifier { iterations: NonZeroU32::MAX, ..verifier() };
-    postcard::from_bytes::<Verifier>(&postcard::to_allocvec(&endless).unwrap()).unwrap_err();
+    postcard::from_bytes::<Verifier>(&postcard::to_vec(&endless).unwrap()).unwrap_err();
 }
 
 #[test]

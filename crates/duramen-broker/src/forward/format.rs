@@ -309,11 +309,12 @@ impl From<Failure> for BrokerError {
 }
 
 pub(crate) fn encode(value: &impl Serialize) -> Bytes {
-    postcard::to_allocvec(value).expect("a vector has room for every call and result").into()
+    postcard::to_vec(value).expect("a vector has room for every call and result").into()
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure> {
-    postcard::from_bytes(bytes).map_err(|error| Failure::Invalid(error.to_string()))
+    postcard::from_bytes(bytes)
+        .map_err(|error| Failure::Invalid(format!("the bytes are malformed: {error:?}")))
 }
 
 #[cfg(test)]

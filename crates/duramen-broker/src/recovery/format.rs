@@ -88,7 +88,7 @@ impl Surveys {
     /// Encodes the surveys as one line of text. It contains the hashes of passwords.
     #[must_use]
     pub fn encode(&self) -> String {
-        let body = postcard::to_extend(self, Vec::new()).expect("all lengths are known");
+        let body = postcard::to_vec(self).expect("all lengths are known");
         let bytes = [&crc32fast::hash(&body).to_le_bytes(), &body[..]].concat();
         format!("{MAGIC}{}\n", STANDARD.encode(bytes))
     }

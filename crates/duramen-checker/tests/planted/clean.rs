@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use duramen_checker::{Entry, Key, Observation, Placed, ProducedBatch, Record, ReplicaDump, Value};
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use rand_xoshiro::Xoshiro256PlusPlus;
 
 use super::members::Members;

@@ -1,7 +1,7 @@
 //! A correct consumer group.
 
 use duramen_checker::{CommitAnswer, GroupEvent, Key};
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::clean::World;
 use super::script::Step;

@@ -1,7 +1,7 @@
 //! Plants one anomaly of any kind in a correct history.
 
 use duramen_checker::{CommitAnswer, GroupEvent, Key, Observation, Placed, Record, Value};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
 use rand_xoshiro::Xoshiro256PlusPlus;
 

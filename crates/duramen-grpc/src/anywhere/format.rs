@@ -67,11 +67,12 @@ impl From<Failure> for Status {
 }
 
 pub(crate) fn encode(value: &impl Serialize) -> Bytes {
-    postcard::to_allocvec(value).expect("a vector has room for every question and reply").into()
+    postcard::to_vec(value).expect("a vector has room for every question and reply").into()
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Status> {
-    postcard::from_bytes(bytes).map_err(|error| Status::internal(error.to_string()))
+    postcard::from_bytes(bytes)
+        .map_err(|error| Status::internal(format!("the bytes are malformed: {error:?}")))
 }
 
 /// Decodes a message of the public API.

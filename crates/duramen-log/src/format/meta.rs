@@ -104,6 +104,6 @@ fn read(mut input: Input<'_>) -> Option<Result<MetaRecord, SlotFault>> {
         durable_end: LogIndex::new(input.u64()?),
         committed_end: LogIndex::new(input.u64()?),
         clean: flags & CLEAN != 0,
-        cut_end: Some(LogIndex::new(input.u64()?)).filter(|_| flags & CUTTING != 0),
+        cut_end: (flags & CUTTING != 0).then_some(LogIndex::new(input.u64()?)),
     }))
 }

@@ -174,7 +174,8 @@ impl World {
         }
         for _ in 0..=self.draw(5) {
             // The empty key is a key, too.
-            let key = Some(vec![b'k'; self.draw(25)]).filter(|_| self.draw(30) > 0);
+            let key = vec![b'k'; self.draw(25)];
+            let key = (self.draw(30) > 0).then_some(key);
             let value = Some(self.random.next_u64().to_le_bytes().repeat(self.draw(9)));
             let value = value.filter(|_| self.draw(4) > 0);
             let (key, value) = (key.as_deref(), value.as_deref());

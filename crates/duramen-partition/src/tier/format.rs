@@ -63,7 +63,7 @@ impl Owner {
 }
 
 fn encode(value: &impl Serialize) -> Bytes {
-    postcard::to_allocvec(&(VERSION, value)).expect("a vector has room for every value").into()
+    postcard::to_vec(&(VERSION, value)).expect("a vector has room for every value").into()
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {

@@ -84,7 +84,7 @@ impl Ledgers {
         let messages = ledger.messages.starting_at(cursor.next);
         for (offset, message) in messages.take_while(|(offset, _)| *offset < cursor.frontier) {
             if page.len().max(memory) >= PAGE_BYTES || read_bytes >= PAGE_READ_BYTES {
-                let cursor = postcard::to_allocvec(&LedgerCursor { next: offset, ..cursor })?;
+                let cursor = postcard::to_vec(&LedgerCursor { next: offset, ..cursor })?;
                 return Ok(ExportedPage { page, cursor });
             }
             let is_leased = matches!(message.state, State::Leased { .. });
@@ -163,7 +163,7 @@ impl Ledgers {
                 read_bytes += payload.len();
                 after = (to, place.entry);
             }
-            let cursor = postcard::to_allocvec(&OutboxCursor { after, number, last })?;
+            let cursor = postcard::to_vec(&OutboxCursor { after, number, last })?;
             return Ok(ExportedPage { page, cursor });
         }
         Ok(ExportedPage::default())
@@ -183,7 +183,7 @@ fn export_states(
         let Some((time, entry)) = session.state_at.zip(sessions.entry(*key)) else { continue };
         if page.len() >= PAGE_BYTES || read_bytes >= PAGE_READ_BYTES {
             let cursor =
-                postcard::to_allocvec(&(LedgerCursor { next: cursor.frontier, ..cursor }, key))?;
+                postcard::to_vec(&(LedgerCursor { next: cursor.frontier, ..cursor }, key))?;
             return Ok(ExportedPage { page, cursor });
         }
         if opened.replace(entry) != Some(entry) {

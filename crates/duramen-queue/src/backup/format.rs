@@ -44,7 +44,7 @@ pub(super) enum Item<'a> {
 
 impl Item<'_> {
     pub(super) fn write(&self, page: &mut Vec<u8>) -> Result<(), PageError> {
-        *page = postcard::to_extend(self, std::mem::take(page))?;
+        postcard::to_extend(self, page)?;
         Ok(())
     }
 }

@@ -310,7 +310,7 @@ impl Sessions {
         let more_room = (messages.ledger.frontier < round.offsets.end)
             .then_some(round.now.monotonic + ROOM_INTERVAL);
         [
-            Some(deadline).filter(|_| !round.awaits_tier),
+            (!round.awaits_tier).then_some(deadline),
             self.locks.due(),
             messages.promotion_due(round),
             more_room,

@@ -258,7 +258,7 @@ impl Waiters {
         let is_full = round.open_messages >= limits::PARTITION_OPEN_MESSAGES_MAX;
         let times = [
             // The queue checks the tier in short intervals, and the deadline may have passed.
-            Some(deadline).filter(|_| !round.awaits_tier),
+            (!round.awaits_tier).then_some(deadline),
             messages.is_behind(round).then_some(now),
             (deliverable > 0 && has_watcher).then_some(now + NOTIFY_INTERVAL),
             is_full.then_some(now + ROOM_INTERVAL),

@@ -163,7 +163,8 @@ fn impossible_pages_are_rejected() {
     let mut builder = duramen_record::BatchBuilder::new(duramen_record::Compression::None);
     let headers = vec![(String::new(), None); crate::limits::PAGE_RECORD_BYTES_MAX / 64];
     PlainRecord { headers, ..PlainRecord::default() }.append_to(&mut builder).unwrap();
-    let page = postcard::to_extend(&builder.finish(None).unwrap(), vec![4, 0, 0, 0, 5]).unwrap();
+    let mut page = vec![4, 0, 0, 0, 5];
+    postcard::to_extend(&builder.finish(None).unwrap(), &mut page).unwrap();
     assert_eq!(problem(import_outputs(&empty, &page)), "the records are too large");
 
     let full = Ledgers::with_open_messages(crate::limits::RESTORED_MESSAGES_MAX);

@@ -23,7 +23,7 @@ pub(super) fn encode(changes: impl IntoIterator<Item = Change>) -> Vec<u8> {
 }
 
 fn hex(value: &impl Serialize) -> String {
-    let bytes: Vec<u8> = postcard::to_extend(value, Vec::new()).unwrap();
+    let bytes: Vec<u8> = postcard::to_vec(value).unwrap();
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
@@ -122,10 +122,7 @@ fn changes_have_fixed_bytes() {
     check_tags(&[Rejected, Failed, LeaseExpired, Expired, TooLarge]);
     check_tags(&[JobAction::Redrive, JobAction::Drop]);
     let resend = Resend { to: Some("t".into()), rate: std::num::NonZeroU32::new(5) };
-    assert_eq!(
-        postcard::to_extend(&JobAction::Resend(resend), Vec::new()).unwrap(),
-        [3, 1, 1, b't', 1, 5]
-    );
+    assert_eq!(postcard::to_vec(&JobAction::Resend(resend)).unwrap(), [3, 1, 1, b't', 1, 5]);
     check_tags(&[JobState::Running, JobState::Stopped, JobState::Finished, JobState::Failed]);
 }
 
@@ -300,7 +297,7 @@ fn routing() -> Box<format::Routing> {
 
 #[test]
 fn calls_of_level_fourteen_keep_their_bytes() {
-    let encode = |call| postcard::to_extend(&call, Vec::new()).unwrap();
+    let encode = |call| postcard::to_vec(&call).unwrap();
     assert_eq!(
         encode(Call::Collect { claimant: 2, wait: ms(4_000), after: None }),
         [26, 2, 4, 0, 0]

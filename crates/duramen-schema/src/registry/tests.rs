@@ -308,14 +308,14 @@ fn changes_and_their_results_have_fixed_bytes() {
         Change::SetLevel(None, Some(Level::FullTransitive)),
     ];
     let expected = b"\0\x01s\x02\x01t\x01\x01n\x01r\x07\x01\x01s\x01\x07\x01\x02\0\x01\x06";
-    assert_eq!(postcard::to_allocvec(&changes).unwrap(), expected);
+    assert_eq!(postcard::to_vec(&changes).unwrap(), expected);
     let results = [
         Ok(Outcome::Registered(SchemaId(7))),
         Ok(Outcome::Deleted(vec![Version(7)])),
         Ok(Outcome::LevelSet(Level::Backward)),
         Err(RegistryError::NumbersUsed),
     ];
-    assert_eq!(postcard::to_allocvec(&results).unwrap(), [0, 0, 7, 0, 1, 1, 7, 0, 2, 1, 1, 15]);
+    assert_eq!(postcard::to_vec(&results).unwrap(), [0, 0, 7, 0, 1, 1, 7, 0, 2, 1, 1, 15]);
 }
 
 #[test]

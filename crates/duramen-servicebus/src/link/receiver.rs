@@ -240,13 +240,9 @@ impl Receiver<'_> {
         let mut work = 0;
         for (delivery, receipt) in received.taken.deliveries.iter().zip(&receipts).take(wanted) {
             let token = ids::token(entity.place(&received.source), receipt);
-            let mut shown = Shown::delivered(
-                entity,
-                &received,
-                delivery,
-                Some(started).filter(|_| !self.deletes),
-            )
-            .locked((!self.deletes).then(|| Value::Uuid(token.into())));
+            let mut shown =
+                Shown::delivered(entity, &received, delivery, (!self.deletes).then_some(started))
+                    .locked((!self.deletes).then(|| Value::Uuid(token.into())));
             if let Some(queue) = link.rabbit.as_ref().and_then(Address::queue) {
                 shown.add_rabbit_properties(&client.node, queue, delivery);
             }
@@ -256,7 +252,7 @@ impl Receiver<'_> {
             if self.deletes {
                 link.unless_left(link.wait_for(|it| it.left > 0)).await;
             }
-            if !link.send(&tag, &message, Some(*receipt).filter(|_| !self.deletes)).await {
+            if !link.send(&tag, &message, (!self.deletes).then_some(*receipt)).await {
                 break;
             }
             sent += 1;

@@ -66,7 +66,7 @@ fn with_date(format: &str, text: &str) -> Option<Timestamp> {
 }
 
 fn in_utc(civil: DateTime) -> Option<Timestamp> {
-    civil.to_zoned(TimeZone::UTC).ok().map(|zoned| rounded(zoned.timestamp()))
+    civil.to_zoned_datetime(TimeZone::UTC).ok().map(|zoned| rounded(zoned.timestamp()))
 }
 
 /// Rounds down, so that a record at exactly this time is not considered older.

@@ -133,7 +133,7 @@ async fn commit_of_a_replaced_static_member_is_refused_or_seen_by_the_next_one()
                 .with_group_id(text("readers"));
             assert_eq!(call(&at, add, 3).await.error_code, 0);
             let stage = writer.stage_request(offset).with_group_instance_id(Some(text("host")));
-            let stage = stage.with_member_id(member.0).with_generation_id(member.1);
+            let stage = stage.with_member_id(member.0).with_generation_id_or_member_epoch(member.1);
             let sent = wire.link.send(&stage, 3).await.unwrap();
             member = replace_member(&at).await;
             let (seen, _) = stable_offset(&at).await;

@@ -1,6 +1,6 @@
 //! The simulated disk's random generator. Its seed determines what each crash loses.
 
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use rand_xoshiro::Xoshiro256PlusPlus;
 
 /// A seeded generator.

@@ -181,5 +181,5 @@ fn forms_and_their_changes_have_fixed_bytes() {
         Change::SetNormalize { subject: None, normalize: true, level: Some(Level::Backward) },
     ];
     let expected = b"\x06\x01s\x02\x01t\0\x01\x07\0\x01\x01\x01";
-    assert_eq!(postcard::to_allocvec(&changes).unwrap(), expected);
+    assert_eq!(postcard::to_vec(&changes).unwrap(), expected);
 }

@@ -75,11 +75,11 @@ fn modes_and_imports_have_fixed_bytes() {
     let (mut topic, changes) =
         (Topic::default(), [set(Some("s"), Mode::Import, true), import(proto_file("t"), 7, 8)]);
     assert_eq!(
-        postcard::to_allocvec(&changes).unwrap(),
+        postcard::to_vec(&changes).unwrap(),
         b"\x03\x01\x01s\x01\x02\x01\x04\x01s\x02\x01t\0\x07\x01\x08"
     );
     let results =
         [topic.change(changes[0].clone()), Err(RegistryError::NotPermitted(String::new()))];
-    assert_eq!(postcard::to_allocvec(&results).unwrap(), [0, 3, 0, 1, 16, 0]);
+    assert_eq!(postcard::to_vec(&results).unwrap(), [0, 3, 0, 1, 16, 0]);
     assert_eq!(topic.records[0], ("mode/s".into(), Some("\"IMPORT\"".into())));
 }

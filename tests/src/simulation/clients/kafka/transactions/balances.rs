@@ -29,7 +29,7 @@ type Records = BTreeMap<u64, (Option<u64>, Option<u64>)>;
 
 impl Write {
     fn record(self) -> (Option<u64>, Option<u64>) {
-        (Some(self.key), Some(self.transaction).filter(|_| !self.is_tombstone))
+        (Some(self.key), (!self.is_tombstone).then_some(self.transaction))
     }
 }
 

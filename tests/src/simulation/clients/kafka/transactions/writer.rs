@@ -122,7 +122,7 @@ impl<'a> Writer<'a> {
         // The keys change over time, so that most deleted keys stay deleted.
         let key = self.world.now().as_secs() / 2 + self.rng.of(0..=7);
         let write = Write { transaction, key, is_tombstone: self.rng.percent(35) };
-        let value = Some(transaction).filter(|_| !write.is_tombstone);
+        let value = (!write.is_tombstone).then_some(transaction);
         let offset = self.produce((BALANCES, 0), Some(key), value).await?;
         self.balances.acknowledged(offset, write);
         Some(())
