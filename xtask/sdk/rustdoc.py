@@ -9,8 +9,8 @@ from typing import Any
 Json = Any
 Definition = tuple[str, ...]
 
-# The format is unstable. Rust 1.95 writes this version.
-FORMAT_VERSION = 57
+# The format is unstable. Rust 1.100 writes this version.
+FORMAT_VERSION = 61
 # The SDK comes first, so that a re-exported item gets the SDK's name.
 CRATES = ["duramen_client", "duramen_types", "duramen_record", "duramen_proto", "duramen_env", "duramen_net"]
 
