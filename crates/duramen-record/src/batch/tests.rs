@@ -412,6 +412,32 @@ fn compressed_batch_may_have_as_many_bytes_as_the_limit() {
     }
 }
 
+/// Earlier versions acknowledged such a batch if its last record ended in four zeros.
+#[test]
+fn lz4_frame_without_its_end_mark_is_refused_but_stays_readable() {
+    let mut builder = BatchBuilder::new(Compression::Lz4);
+    let timestamp = Timestamp::from_millis(1);
+    let value = [b"xyz".repeat(100), vec![0; 3]].concat();
+    let record = RecordRef { timestamp, key: None, value: Some(&value) };
+    builder.append(record, [].into_iter()).unwrap();
+    let whole = builder.finish(None).unwrap();
+    let payload = BatchView::parse(&whole).unwrap().payload(LIMIT).unwrap();
+    let compression = Compression::Lz4;
+    for missing in 1..=5 {
+        let mut batch = whole[..whole.len() - missing].to_vec();
+        let length = i32::try_from(batch.len() - 12).unwrap();
+        batch[8..12].copy_from_slice(&length.to_be_bytes());
+        reseal(&mut batch);
+        let view = BatchView::parse(&batch).unwrap();
+        assert_eq!(produced(&view), Err(BatchError::Decompress { compression }), "{missing}");
+        if missing <= 4 {
+            assert_eq!(view.payload(LIMIT), Ok(payload.clone()), "{missing}");
+        } else {
+            assert_eq!(view.payload(LIMIT), Err(BatchError::Decompress { compression }));
+        }
+    }
+}
+
 #[test]
 fn lz4_frame_with_large_blocks_counts_as_a_whole_block() {
     let small = claiming(Compression::Lz4, 100, 100);

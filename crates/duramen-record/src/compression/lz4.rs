@@ -1,6 +1,6 @@
 //! LZ4 in its frame format. A payload contains exactly one frame.
 
-use std::io::{self, Read, Write};
+use std::io::{self, BufRead, Write};
 
 use lz4_flex::frame::{BlockMode, BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
 
@@ -29,8 +29,7 @@ fn is_frame(payload: &[u8]) -> bool {
     payload.starts_with(&MAGIC)
 }
 
-/// Returns whether a payload starts and ends like a frame. The decoder accepts a frame without its
-/// end mark, but other implementations do not.
+/// Returns whether a payload starts and ends like a frame.
 pub(super) fn is_whole_frame(payload: &[u8]) -> bool {
     let Some(flags) = payload.get(MAGIC.len()) else { return false };
     let checksum = if flags & CONTENT_CHECKSUM == 0 { 0 } else { 4 };
@@ -50,16 +49,27 @@ pub(crate) fn large_block_bytes(payload: &[u8]) -> usize {
 }
 
 /// Decompresses one frame. Besides the output, the decoder needs buffers for a few blocks of up to
-/// 4 MiB each.
+/// 4 MiB each. The end mark may be missing, because earlier versions have stored such frames.
 pub(super) fn decompress(payload: &[u8], limit: usize) -> Result<Vec<u8>, Failure> {
     if !is_frame(payload) {
         return Err(Failure::Malformed);
     }
     let mut decoder = FrameDecoder::new(payload);
     let mut output = Vec::new();
-    (&mut decoder).take((limit as u64).saturating_add(1)).read_to_end(&mut output)?;
-    if output.len() > limit {
-        return Err(Failure::Limit);
+    loop {
+        let block = decoder.fill_buf()?;
+        let bytes = block.len();
+        if bytes == 0 {
+            break;
+        }
+        if bytes > limit - output.len() {
+            return Err(Failure::Limit);
+        }
+        output.extend_from_slice(block);
+        decoder.consume(bytes);
+        if decoder.get_ref().len() < END_MARK.len() {
+            return Ok(output);
+        }
     }
     if decoder.get_ref().is_empty() { Ok(output) } else { Err(Failure::Malformed) }
 }
