@@ -1,5 +1,6 @@
 //! `duramen verify`: reads the logs of a data directory and reports damage.
 
+mod contents;
 mod names;
 
 use std::collections::BTreeMap;
@@ -19,7 +20,6 @@ use duramen_log::{
 use duramen_record::{BatchError, split_batches};
 use duramen_types::{LogIndex, Offset, Term, plural};
 use serde::Serialize;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use self::names::TopicNames;
 use super::backup;
@@ -209,7 +209,7 @@ fn check(
             let torn = report.problems.iter().any(|p| p.class == ProblemClass::Torn);
             let corrupt = report.problems.iter().filter(|p| p.class == ProblemClass::Corrupt);
             problems.extend(corrupt.map(describe));
-            let contents = format!("{:016x}", contents(&compacted, &report));
+            let contents = format!("{:016x}", contents::of_log(&compacted, &report));
             Finding { batches, records, torn, problems, contents, ..sound(dir, partition, &report) }
         }
         Err(error) => {
@@ -231,19 +231,13 @@ struct Walk {
     compacted: Vec<(LogIndex, u64)>,
 }
 
-/// Extends the chain hash, which covers the original payloads, with the compacted ones.
-fn contents(compacted: &[(LogIndex, u64)], report: &VerifyReport) -> u64 {
-    let kept = compacted.iter().filter(|(index, _)| *index >= report.start_index);
-    kept.fold(report.chain, |hash, (_, payload)| xxh3_64_with_seed(&payload.to_le_bytes(), hash))
-}
-
 impl Walk {
     fn see(&mut self, frame: &FrameSight<'_>) {
         let header = frame.header;
         // The chain hash of a gap is that of its last entry.
         self.chains.insert(header.end_index().saturating_sub(1), (header.term, header.chain));
         if header.compacted.is_some() {
-            self.compacted.push((header.index, xxh3_64_with_seed(frame.payload, header.chain)));
+            self.compacted.push((header.index, contents::of_payload(frame.payload, header.chain)));
         }
         // A data frame without a payload stands for offsets that are skipped or compacted away.
         if !header.is_data() || frame.payload.is_empty() {
