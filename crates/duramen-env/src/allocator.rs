@@ -1,8 +1,8 @@
 //! Keeps the memory of a process from growing with its number of threads.
 //!
-//! mimalloc gives each thread its own pages of 4 MiB for each size of medium blocks, and frees them
-//! only when that thread allocates often. A busy node has dozens of threads that each read a few such
-//! blocks from disk, so these pages could take several times the memory that is in use.
+//! Some versions of mimalloc give each thread its own pages of 4 MiB for each size of medium blocks,
+//! and free them only when that thread allocates often. A busy node has dozens of threads that each
+//! read a few such blocks from disk, so these pages could take several times the memory in use.
 
 #![expect(unsafe_code, reason = "an allocator handles raw memory")]
 
