@@ -163,15 +163,18 @@ def test_concurrent_sends_keep_their_order_while_a_header_is_checked(cluster, cl
     assert [int(record.value) for record in client.replay(name)] == list(range(200))
 
 
-def test_producer_of_an_imported_module_is_flushed_in_the_child_of_a_fork_server(cluster, client, name, tmp_path):
+@pytest.mark.parametrize(("preloaded", "message", "stored"), [([], "was not flushed", 1), (["__main__"], "created before a fork", 0)])
+def test_producer_of_an_imported_module_in_the_child_of_a_fork_server(cluster, client, name, tmp_path, preloaded, message, stored):
+    """If the child imports the module, its producer is flushed. If the server does, which is Python's default, the send is refused."""
     (tmp_path / "job.py").write_text(f"""import duramen, multiprocessing
 producer = duramen.connect().producer({fill(client, name, 0)!r}, linger=100)
 def send(): producer.send("x")
+multiprocessing.set_forkserver_preload({preloaded})
 if __name__ == "__main__": multiprocessing.get_context("forkserver").Process(target=send).start()
 """)
     with running(cluster, tmp_path / "job.py") as process:
-        assert "was not flushed" in process.communicate(timeout=60)[1]
-    assert len(list(client.replay(name))) == 1
+        assert message in process.communicate(timeout=60)[1]
+    assert len(list(client.replay(name))) == stored
 
 
 def test_each_wait_of_a_producer_has_a_timeout(doomed):
