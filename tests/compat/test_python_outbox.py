@@ -66,7 +66,9 @@ class TestSqlite(OutboxCases):
 
     def test_standby_takes_over_after_ctrl_c(self, cluster, client, database, topic):
         write(database, topic, "1")
-        script = f"import duramen, duramen.outbox; duramen.outbox.Outbox({str(database)!r}).relay(duramen.connect(), lease=600).run()"
+        script = f"""import duramen, duramen.outbox, signal
+signal.signal(signal.SIGINT, signal.default_int_handler)
+duramen.outbox.Outbox({str(database)!r}).relay(duramen.connect(), lease=600).run()"""
         with running(cluster, "-c", script) as first:
             wait_for_rows(database)
             with relaying(client, database, lease=1):
