@@ -127,8 +127,8 @@ class Servers:
     def json(self, line, login=ADMIN):
         return json.loads(self.run(f"{line} --json", login))
 
-    def create_certificates(self, directory="certs"):
-        nodes = " ".join(f"--node {node}={HOST}" for node in self.ids)
+    def create_certificates(self, directory="certs", hosts=HOST):
+        nodes = " ".join(f"--node {node}={hosts}" for node in self.ids)
         self.run(f"certs create --dir {directory} {nodes}", login="")
         with open(self.home / "ca.pem", "a") as trusted:
             print(self.read(f"{directory}/ca.pem"), file=trusted)
@@ -185,8 +185,8 @@ class Servers:
         shutil.copy(self.home / "data-1/setup-token", self.home)
         self.json("user create admin --admin --out admin.password", "--tls-ca ca.pem --token-file setup-token")
 
-    def start_secured(self):
-        self.create_certificates()
+    def start_secured(self, hosts=HOST):
+        self.create_certificates(hosts=hosts)
         self.start(self.ids)
         self.create_administrator()
         return self

@@ -196,9 +196,12 @@ def test_permanent_error_ends_each_example(examples, cluster):
 
 def test_tls_and_login(examples, tmp_path):
     with Servers(tmp_path, 1) as node:
-        node.start_secured().create_topic("orders")
+        node.start_secured(f"{HOST},localhost").create_topic("orders")
         node.json("user key create admin --out admin.key")
-        command, ca = ("secured", node.addresses(GRPC), "orders"), str(tmp_path / "ca.pem")
+        address = node.addresses(GRPC)
+        if examples.language == "node":
+            address = address.replace(HOST, "localhost")
+        command, ca = ("secured", address, "orders"), str(tmp_path / "ca.pem")
         done = examples.run(*command, DURAMEN_TLS_CA=ca, DURAMEN_TOKEN=node.read("admin.key"))
         assert (done.returncode, done.stdout.count("\n")) == (0, COUNT), done.stderr
         done = examples.run(*command, DURAMEN_TLS_CA=ca, DURAMEN_TOKEN="wrong")
