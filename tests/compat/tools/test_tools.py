@@ -11,7 +11,7 @@ import pytest
 from conftest import Cluster
 
 HERE = Path(__file__).resolve().parent
-CURRENT = "4.4.0"
+CURRENT = "4.3.2"
 # The broker whose answers are recorded in differential/kafka-4.2.
 REFERENCE = "4.2.0"
 PACKAGE = "org.apache.kafka.tools"
