@@ -5,9 +5,9 @@ import shutil
 import subprocess
 from pathlib import Path
 
-KAFKA_VERSION = "4.2.0"
-LOG4J_VERSION = "2.24.3"
-NATS_VERSION = "2.15.2"
+KAFKA_VERSION = "4.4.0"
+LOG4J_VERSION = "2.26.1"
+NATS_VERSION = "2.15.4"
 PEERS = ("kafka", "nats", "rabbitmq", "redis")
 # Debian's program on the PATH is a wrapper that changes the user and the directories.
 RABBITMQ_PROGRAM = Path("/usr/lib/rabbitmq/bin/rabbitmq-server")
