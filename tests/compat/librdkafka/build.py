@@ -21,8 +21,9 @@ path = "unused.rs"
 [workspace]
 
 [dependencies]
+# From 0.40 on, its tests start their own Kafka in a container.
 rdkafka = "=0.39.0"
-rdkafka-sys = "=4.10.0"
+rdkafka-sys = "=4.11.1"
 """
 
 
