@@ -25,7 +25,7 @@ TIMEOUT_SECONDS = 900
 
 # The first failure ends a test. These tests have exceptions, or take many minutes, so each of their
 # subtests runs in a process of its own.
-SPLIT = ["0011", "0081", "0113", "0137"]
+SPLIT = ["0011", "0081", "0113", "0137", "0171", "0173", "0174", "0177", "0180", "0181"]
 
 # These tests expect members that start together to join the same first rebalance.
 DELAYED = ["0089", "0102", "0113", "0118"]
@@ -108,7 +108,7 @@ def run(case, logs):
         "CI": "true",
         "KAFKA_HOST": cluster.kafka,
         "KAFKA_PATH": HERE,
-        "KAFKA_VERSION": "4.0.0",
+        "KAFKA_VERSION": "4.2.0",
         "LD_LIBRARY_PATH": build.LIBRARIES,
         "PYTHON": sys.executable,
         "RDKAFKA_TEST_CONF": settings,
