@@ -146,7 +146,7 @@ impl Log {
     }
 
     /// Writes a hint with the durable and committed ends for recovery. This does not sync.
-    fn write_hint(&self) -> Result<(), LogError> {
+    pub(super) fn write_hint(&self) -> Result<(), LogError> {
         let mut meta = lock(&self.meta);
         let (durable_end, committed_end) = {
             let state = self.state();

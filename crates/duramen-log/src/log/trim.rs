@@ -80,6 +80,8 @@ impl Log {
         self.check_position(&start, current..=replay.first_index)?;
         if durable_end < replay.first_index {
             self.sync_locked()?;
+            // Without the hint, recovery would not miss these frames if their segment is damaged.
+            self.write_hint()?;
         }
         let settled = self.state().committed_end.max(current_replay);
         assert!(index <= settled, "a trim must keep frames that are not committed");

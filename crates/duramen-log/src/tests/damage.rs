@@ -137,6 +137,21 @@ fn log_that_lost_its_end_reports_it_and_rejects_appends() {
     }
 }
 
+/// After that sync, the journal no longer has the frames, and an idle log may never sync again.
+#[test]
+fn loss_of_frames_that_a_trim_has_synced_is_detected() {
+    let mut world = World::new(1);
+    world.options.segment_bytes = 1 << 20;
+    let log = world.create();
+    append(&log, 0..6, 1).unwrap();
+    log.set_committed(at(5));
+    log.trim_to(start_at(&log, 4)).unwrap();
+    world.sim.kill();
+    drop(log);
+    world.disk.remove_file(&world.path(&world.segment_names()[0])).unwrap();
+    assert_eq!(world.open().1.end_lost, Some(at(4)));
+}
+
 #[test]
 fn damage_below_the_log_start_does_not_hide_later_frames() {
     let mut world = World::new(1);
