@@ -10,7 +10,8 @@ import pytest
 from python_sdk import load, running
 
 duramen = load()
-PACKAGES = ["eventlet==0.41.4", "gevent==26.9.0", "gunicorn==27.0.1", "uWSGI==2.0.31", "packaging"]
+# pyuwsgi is uWSGI as an extension module, so it also works with a Python that has no libpython.
+PACKAGES = ["eventlet==0.41.4", "gevent==26.9.0", "gunicorn==27.0.1", "pyuwsgi==2.0.31", "packaging"]
 # Connects before the server forks, as a module that creates its topic does.
 APPLICATION = """import duramen, functools
 with duramen.connect(request_timeout=10) as client:
