@@ -78,7 +78,9 @@ impl Log {
     pub(super) fn sync_before(&self, end: LogIndex) -> Result<(), LogError> {
         self.write_before(Some(end))?;
         let capture = self.state().capture_before(end);
-        self.sync_captured(&capture).map(drop)
+        self.sync_captured(&capture)?;
+        // The truncation that follows may be refused, and then stores no durable end.
+        self.write_hint()
     }
 
     fn sync_captured(&self, capture: &Capture) -> Result<Option<LogIndex>, LogError> {

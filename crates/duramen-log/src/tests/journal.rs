@@ -251,6 +251,20 @@ fn truncation_during_a_batch_syncs_what_the_batch_acknowledges() {
 }
 
 #[test]
+fn loss_of_frames_that_a_refused_truncation_has_synced_is_detected() {
+    let node = Node::new(1, 1 << 20);
+    append(&node.logs[0], 0..5, 1).unwrap();
+    assert_eq!(node.commit([0]), [Added::Taken]);
+    node.logs[0].set_committed(at(4));
+    assert!(matches!(node.logs[0].truncate_after(Some(at(1))), Err(LogError::Committed { .. })));
+    node.world.sim.kill();
+    let world = of_replica(&node.world, 0);
+    drop(node);
+    world.disk.remove_file(&world.path(&world.segment_names()[0])).unwrap();
+    assert_eq!(world.open().1.end_lost, Some(at(0)));
+}
+
+#[test]
 fn frames_of_a_batch_that_found_no_room_go_into_a_later_one() {
     let mut node = Node::new(1, 1 << 20);
     for (round, is_partial) in (0..).zip([false, true, false, true]) {
