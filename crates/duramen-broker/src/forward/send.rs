@@ -105,6 +105,10 @@ pub(crate) fn sends_origins(local: &ServingNode) -> bool {
 /// Waits for a limited time until all nodes have the metadata up to an index, or have stopped routing
 /// messages.
 pub(crate) async fn await_applied(local: &ServingNode, index: MetadataIndex) {
+    await_applied_until(local, index, Instant::now() + limits::APPLIED_WAIT).await;
+}
+
+async fn await_applied_until(local: &ServingNode, index: MetadataIndex, deadline: Instant) {
     if index.get() <= local.awaited_index.load(Ordering::Relaxed) {
         return;
     }
@@ -115,7 +119,7 @@ pub(crate) async fn await_applied(local: &ServingNode, index: MetadataIndex) {
     nodes.retain(|node| !local.host.sickness(*node).is_some_and(Sickness::stops_metadata));
     let others = join_all(nodes.into_iter().map(|node| await_applied_at(local, node, index)));
     let all = futures::future::join(others, local.metadata().wait_for(index));
-    drop(tokio::time::timeout(limits::APPLIED_WAIT, all).await);
+    drop(tokio::time::timeout_at(deadline, all).await);
     local.awaited_index.fetch_max(index.get(), Ordering::Relaxed);
 }
 
@@ -123,8 +127,7 @@ pub(crate) async fn await_applied(local: &ServingNode, index: MetadataIndex) {
 /// that did would drop its messages from SNS and from AMQP's default exchange.
 pub(crate) async fn await_queue_known(local: &ServingNode, name: &str) {
     if let Some(change) = local.metadata().recent_change(&[name, &topic_name(name, 0)]) {
-        drop(tokio::time::timeout_at(change.settled_at, await_applied(local, change.index)).await);
-        local.awaited_index.fetch_max(change.index.get(), Ordering::Relaxed);
+        await_applied_until(local, change.index, change.settled_at).await;
     }
 }
 

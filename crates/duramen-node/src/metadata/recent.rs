@@ -114,6 +114,7 @@ mod tests {
         }
         assert_eq!(lock(&changes.0).named.len(), limits::RECENT_CHANGES_MAX);
         assert_eq!(last_index(&changes, "jobs"), Some(2));
+        assert_eq!(last_index(&changes, "other"), Some(2));
         tokio::time::advance(limits::APPLIED_WAIT).await;
         assert_eq!(last_index(&changes, "jobs"), None);
     }
