@@ -314,7 +314,7 @@ pub(crate) fn encode(value: &impl Serialize) -> Bytes {
 
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure> {
     postcard::from_bytes(bytes)
-        .map_err(|error| Failure::Invalid(format!("the bytes are malformed: {error:?}")))
+        .map_err(|error| Failure::Invalid(format!("could not decode a forwarded call: {error:?}")))
 }
 
 #[cfg(test)]

@@ -72,7 +72,7 @@ pub(crate) fn encode(value: &impl Serialize) -> Bytes {
 
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Status> {
     postcard::from_bytes(bytes)
-        .map_err(|error| Status::internal(format!("the bytes are malformed: {error:?}")))
+        .map_err(|error| Status::internal(format!("could not decode a node's message: {error:?}")))
 }
 
 /// Decodes a message of the public API.
