@@ -23,7 +23,7 @@ pub enum PageError {
     /// The bytes are not a page or a cursor.
     #[error("the bytes are malformed")]
     Malformed(#[from] Undecodable),
-    /// An item or a cursor refuses to be serialized.
+    /// An item or a cursor could not be serialized.
     #[error("could not encode a page")]
     Unencodable(#[from] postcard::SerializerError<Infallible, Infallible>),
     /// A record of the page is invalid.

@@ -80,7 +80,7 @@ impl Log {
         self.check_position(&start, current..=replay.first_index)?;
         if durable_end < replay.first_index {
             self.sync_locked()?;
-            // Without the hint, recovery would not miss these frames if their segment is damaged.
+            // Without the hint, recovery would take the loss of these frames for a torn write.
             self.write_hint()?;
         }
         let settled = self.state().committed_end.max(current_replay);

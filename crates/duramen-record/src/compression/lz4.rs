@@ -67,6 +67,7 @@ pub(super) fn decompress(payload: &[u8], limit: usize) -> Result<Vec<u8>, Failur
         }
         output.extend_from_slice(block);
         decoder.consume(bytes);
+        // Stop before the decoder rejects a missing end mark.
         if decoder.get_ref().len() < END_MARK.len() {
             return Ok(output);
         }
