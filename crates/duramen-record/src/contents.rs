@@ -61,8 +61,8 @@ pub(crate) fn check(
         Compression::Lz4 => {
             let Some(mut decoder) = Decoders::lz4(payload) else { return Err(malformed) };
             let mut opened = walk(header, &mut decoder, limit)?;
-            // The payload is exactly one frame.
-            if !decoder.get_ref().is_empty() {
+            // The payload is exactly one frame. After an empty block, the decoder expects more.
+            if !decoder.get_ref().is_empty() || decoder.fill_buf().is_err() {
                 return Err(malformed);
             }
             opened.bytes = opened.bytes.max(lz4::large_block_bytes(payload));
@@ -195,6 +195,8 @@ impl<R: BufRead> Contents<'_, R> {
         let mut rest = piece;
         let (value, bytes) = match varint::take(&mut rest) {
             Some(value) => (value, piece.len() - rest.len()),
+            // An empty piece is final, although the LZ4 decoder would continue after it.
+            None if piece.is_empty() => return Err(self.bad(part)),
             None if piece.len() >= VARINT_BYTES_MAX => return Err(self.bad(part)),
             None => return self.split_varint(part),
         };

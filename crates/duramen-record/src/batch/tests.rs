@@ -1,6 +1,8 @@
 //! Expected bytes of our batches and of another implementation's, and property tests with damaged
 //! bytes.
 
+mod lz4_frames;
+
 use std::io::Write as _;
 
 use duramen_types::{Offset, ProducerEpoch, ProducerId, Sequence, Term, Timestamp};

@@ -58,10 +58,10 @@ impl Decoders {
         Snappy { blocks: snappy::Blocks::new(payload), block: &mut self.snappy, read: 0, limit }
     }
 
-    /// Reads an LZ4 payload, or returns `None` if it is not a complete frame. The caller must check
-    /// that nothing follows the frame.
+    /// Reads an LZ4 payload, or returns `None` if it does not start like a frame. The caller must
+    /// check that the frame ends, and that nothing follows it.
     pub(crate) fn lz4(payload: &[u8]) -> Option<FrameDecoder<&[u8]>> {
-        lz4::is_whole_frame(payload).then(|| FrameDecoder::new(payload))
+        lz4::is_frame(payload).then(|| FrameDecoder::new(payload))
     }
 }
 

@@ -1,4 +1,4 @@
-//! LZ4 in its frame format. A payload contains exactly one frame.
+//! LZ4 in its frame format. A produced payload is exactly one frame, without empty blocks.
 
 use std::io::{self, BufRead, Write};
 
@@ -9,11 +9,18 @@ use super::Failure;
 /// The first bytes of a frame. Skippable and legacy frames are not supported.
 const MAGIC: [u8; 4] = [0x04, 0x22, 0x4d, 0x18];
 
-/// This flag is set if a checksum of the content follows the end mark.
-const CONTENT_CHECKSUM: u8 = 1 << 2;
+/// The size of a block's header, and of the mark that ends a frame.
+const BLOCK_HEAD_BYTES: usize = 4;
 
-/// An empty block, which ends a frame.
-const END_MARK: [u8; 4] = [0; 4];
+/// An uncompressed block without content, which the decoder rejects.
+const EMPTY_BLOCK: [u8; 4] = [0, 0, 0, 0x80];
+
+/// The checksum that may follow such a block. No block can start with these bytes.
+const EMPTY_CHECKSUM: [u8; 4] = [0x05, 0x5d, 0xcc, 0x02];
+
+/// The most empty blocks and further frames in a payload that is read. The decoder clears up to
+/// 4 MiB for each frame.
+pub(crate) const GAPS_MAX: usize = 16;
 
 /// Appends one frame of independent 64 KiB blocks. Java clients use the same format, and all
 /// clients can read it.
@@ -25,16 +32,8 @@ pub(super) fn compress(payload: &[u8], output: &mut Vec<u8>) -> io::Result<()> {
 }
 
 /// Whether a payload starts like a frame.
-fn is_frame(payload: &[u8]) -> bool {
+pub(super) fn is_frame(payload: &[u8]) -> bool {
     payload.starts_with(&MAGIC)
-}
-
-/// Returns whether a payload starts and ends like a frame.
-pub(super) fn is_whole_frame(payload: &[u8]) -> bool {
-    let Some(flags) = payload.get(MAGIC.len()) else { return false };
-    let checksum = if flags & CONTENT_CHECKSUM == 0 { 0 } else { 4 };
-    let end = payload.len().checked_sub(checksum).and_then(|end| payload.get(..end));
-    is_frame(payload) && end.is_some_and(|end| end.ends_with(&END_MARK))
 }
 
 /// Returns the size of a frame's blocks if they are larger than the usual 64 KiB, else 0. The
@@ -48,31 +47,44 @@ pub(crate) fn large_block_bytes(payload: &[u8]) -> usize {
     }
 }
 
-/// Decompresses one frame. Besides the output, the decoder needs buffers for a few blocks of up to
-/// 4 MiB each. The end mark may be missing, because earlier versions have stored such frames.
+/// Decompresses a payload. Besides the output, the decoder needs buffers for a few blocks of up to
+/// 4 MiB each. Earlier versions have stored payloads with empty blocks, with several frames, and
+/// without an end mark, so these are read too.
 pub(super) fn decompress(payload: &[u8], limit: usize) -> Result<Vec<u8>, Failure> {
     if !is_frame(payload) {
         return Err(Failure::Malformed);
     }
     let mut decoder = FrameDecoder::new(payload);
     let mut output = Vec::new();
-    loop {
+    let mut gaps = 0;
+    while !decoder.get_ref().is_empty() {
+        if gaps > GAPS_MAX {
+            return Err(Failure::Malformed);
+        }
         let block = decoder.fill_buf()?;
         let bytes = block.len();
         if bytes == 0 {
-            break;
+            gaps += 1;
+            continue;
         }
         if bytes > limit - output.len() {
             return Err(Failure::Limit);
         }
         output.extend_from_slice(block);
         decoder.consume(bytes);
+        skip_empty_block(decoder.get_mut());
         // Stop before the decoder rejects a missing end mark.
-        if decoder.get_ref().len() < END_MARK.len() {
-            return Ok(output);
+        if decoder.get_ref().len() < BLOCK_HEAD_BYTES {
+            break;
         }
     }
-    if decoder.get_ref().is_empty() { Ok(output) } else { Err(Failure::Malformed) }
+    Ok(output)
+}
+
+fn skip_empty_block(input: &mut &[u8]) {
+    if let Some(rest) = input.strip_prefix(&EMPTY_BLOCK) {
+        *input = rest.strip_prefix(&EMPTY_CHECKSUM).unwrap_or(rest);
+    }
 }
 
 #[cfg(test)]
@@ -92,7 +104,7 @@ mod tests {
             let mut encoder = FrameEncoder::with_frame_info(info, Vec::new());
             encoder.write_all(b"heartwood").unwrap();
             let frame = encoder.finish().unwrap();
-            assert!(is_whole_frame(&frame));
+            assert!(is_frame(&frame));
             assert_eq!(large_block_bytes(&frame), bytes);
         }
     }
