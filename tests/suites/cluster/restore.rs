@@ -11,7 +11,7 @@ use duramen_client::{
 };
 use duramen_proto::v1;
 use duramen_proto::v1::restore_partition_request::Step;
-use duramen_record::{BatchBuilder, Compression, PlainRecord, split_batches};
+use duramen_record::{BatchBuilder, Compression, PlainRecord, RecordRef, split_batches};
 use duramen_tests::processes::{Cluster, Load, LoadOptions, Outcome, eventually, say};
 use duramen_tests::queues::steps::{number_of, numbered, produce, read, settle, take};
 use serde_json::Value;
@@ -311,6 +311,39 @@ async fn invalid_and_repeated_restore_steps_change_nothing() -> Outcome {
     // A producer of this cluster has the same id as the restored one.
     assert_eq!(append(&cluster, batch(0, Some((producer, 0)))?).await?.base_offset, START + 3);
     assert!(read(&client, "t").await?.iter().map(|it| it.offset.get()).eq(START..START + 6));
+    cluster.passed();
+    Ok(())
+}
+
+/// Earlier versions acknowledged such batches.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lz4_frame_without_its_end_mark_is_restored_but_not_produced() -> Outcome {
+    let mut builder = BatchBuilder::new(Compression::Lz4);
+    let value = b"xyz".repeat(100);
+    let record = RecordRef { timestamp: Timestamp::from_millis(1), key: None, value: Some(&value) };
+    builder.append(record, [].into_iter())?;
+    let mut saved = builder.finish(None)?.to_vec();
+    saved.truncate(saved.len() - 4);
+    let length = i32::try_from(saved.len() - 12)?;
+    saved[8..12].copy_from_slice(&length.to_be_bytes());
+    duramen_record::fuzz::seal_batches(&mut saved);
+    let saved = Bytes::from(saved);
+
+    let cluster = Cluster::start(&program(), 1).await?;
+    let client = cluster.client().await?;
+    let admin = client.backup();
+    let topic = v1::CatalogTopic { name: "t".into(), backup: "a".repeat(32), ..Default::default() };
+    let request = v1::RestoreTopicRequest { topic: Some(topic), ..Default::default() };
+    admin.restore_topic(&request).await?;
+    let partition = named(&client, "t", 0).await?;
+    admin.restore_partition(&partition, Step::Batches(saved.clone())).await?;
+    let complete = v1::CompletePartition { end_offset: 1, delete_before: 0 };
+    admin.restore_partition(&partition, Step::Complete(complete)).await?;
+    admin.restore_topic(&v1::RestoreTopicRequest { finish: true, ..request }).await?;
+    let refusal = append(&cluster, saved).await.err().ok_or("the batch was accepted")?;
+    assert!(refusal.to_string().contains("could not decompress"), "{refusal}");
+    let records = read(&client, "t").await?;
+    assert!(records.iter().map(|it| it.value.as_deref()).eq([Some(&value[..])]));
     cluster.passed();
     Ok(())
 }

@@ -18,7 +18,7 @@ use duramen_queue::limits::RESTORED_COUNT_MAX;
 use duramen_queue::{Destination, ImportTarget, Ledgers};
 use duramen_raft::tier::{Change, List};
 use duramen_raft::{Batches, Proposal, RaftGroup, Restored};
-use duramen_record::{Batch, Compression, split_batches};
+use duramen_record::{Batch, BatchError, Compression, split_batches};
 use duramen_types::{
     FeatureLevel, LogIndex, MetadataIndex, Offset, Term, Timestamp, TopicId, TopicPartition,
 };
@@ -372,8 +372,7 @@ impl<'a> Target<'a> {
         if header.attributes.is_log_append_time() {
             local.metadata().state().require(FeatureLevel::EIGHT)?;
         } else if is_whole {
-            // The topic's limit may have been higher when the batch was produced.
-            let latest = self.log.checks.check(batch.bytes(), usize::MAX).await?.max_timestamp;
+            let latest = self.check_whole(batch).await?;
             if header.stated_max_timestamp().is_some_and(|stated| stated != latest) {
                 return Err(BrokerError::invalid("batches", "must state their max timestamp"));
             }
@@ -383,6 +382,23 @@ impl<'a> Target<'a> {
         if header.record_count == 0 && header.attributes.compression()? == Compression::None {
             return check_rewritten(batch);
         }
+        self.check_by_reading(batch).await
+    }
+
+    /// Checks a batch like a produced one, but accepts the LZ4 payloads that earlier versions did.
+    async fn check_whole(&self, batch: &Batch) -> Result<Timestamp, BrokerError> {
+        let is_lz4 = batch.header().attributes.compression()? == Compression::Lz4;
+        // The topic's limit may have been higher when the batch was produced.
+        match self.log.checks.check(batch.bytes(), usize::MAX).await {
+            Ok(checked) => Ok(checked.max_timestamp),
+            Err(BrokerError::Batch(
+                BatchError::Decompress { .. } | BatchError::BadRecord { .. },
+            )) if is_lz4 => self.check_by_reading(batch).await,
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn check_by_reading(&self, batch: &Batch) -> Result<Timestamp, BrokerError> {
         let batch = batch.clone();
         self.log
             .opening_reads
