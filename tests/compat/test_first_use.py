@@ -327,3 +327,15 @@ def test_dev_restarts_a_node_after_its_program_was_rebuilt(tmp_path):
             assert next_pid() != first
         finally:
             dev.terminate()
+
+
+def test_dev_names_the_endpoints_of_both_sqs_and_sns():
+    """A client without its variable calls Amazon."""
+    with subprocess.Popen([PROGRAM, "dev", "--nodes", "1", "--port", "0"], stdout=subprocess.PIPE, text=True) as dev:
+        try:
+            line = next(it for it in dev.stdout if "AWS_ENDPOINT_URL" in it)
+        finally:
+            dev.terminate()
+            dev.stdout.read()
+    endpoints = dict(it.split("=") for it in line.split() if "=" in it)
+    assert endpoints.get("AWS_ENDPOINT_URL_SNS") == endpoints["AWS_ENDPOINT_URL_SQS"]

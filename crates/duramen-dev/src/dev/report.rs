@@ -150,7 +150,10 @@ impl Reporter {
             let scheme = self.scheme;
             let amqp_scheme = if plan.secure.is_some() { "amqps" } else { "amqp" };
             line(&format!("RabbitMQ clients: {amqp_scheme}://{amqp}"));
-            line(&format!("SQS clients: AWS_ENDPOINT_URL_SQS={scheme}://{sqs}"));
+            let url = format!("{scheme}://{sqs}");
+            line(&format!(
+                "SQS and SNS clients: AWS_ENDPOINT_URL_SQS={url} AWS_ENDPOINT_URL_SNS={url}"
+            ));
             // The variable turns TLS off.
             let variable = if plan.secure.is_some() { "" } else { "PUBSUB_EMULATOR_HOST=" };
             line(&format!("Pub/Sub clients: {variable}{pubsub}"));
