@@ -1,6 +1,6 @@
 //! The last hour of the queues in the partitions that this node leads.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
 use duramen_env::panics::lock;
@@ -27,6 +27,8 @@ struct State {
     step: u64,
     /// The messages that each ledger had received and finished at that step.
     totals: BTreeMap<(TopicPartition, LedgerId), [u64; 2]>,
+    /// The queues with a ledger that also answered at the step before.
+    measured: BTreeSet<String>,
 }
 
 impl History {
@@ -40,6 +42,7 @@ impl History {
         let steps = step.saturating_sub(std::mem::replace(&mut state.step, step)).max(1);
         let seconds = float(steps) * float(STEP_MS) / 1e3;
         let earlier = std::mem::take(&mut state.totals);
+        state.measured.clear();
         let mut queues = BTreeMap::<_, [f32; 4]>::new();
         for (queue, ledger, it) in reports.into_iter().flatten() {
             let open = [it.ready, it.leased, it.waiting, it.parked]
@@ -49,6 +52,9 @@ impl History {
                 it.ended.iter().map(|it| it.1).chain([it.dead]).fold(open, u64::saturating_add);
             let totals =
                 [received, it.ended.iter().find(|it| it.0 == End::Done).map_or(0, |it| it.1)];
+            if earlier.contains_key(&ledger) {
+                state.measured.insert(queue.clone());
+            }
             let before = earlier.get(&ledger).unwrap_or(&totals);
             let rate = |at: usize| float(totals[at].saturating_sub(before[at])) / seconds;
             let (new, done) = (rate(0), rate(1));
@@ -64,9 +70,12 @@ impl History {
         state.table.record(step, queues.into_iter());
     }
 
-    /// Returns the rates of the last step, unless that is too long ago.
+    /// Returns the rates of the last step, unless that is too long ago or was the queue's first.
     pub(super) fn rates(&self, name: &str, current_step: u64) -> Option<Rates> {
         let state = lock(&self.0);
+        if !state.measured.contains(name) {
+            return None;
+        }
         let [_, _, received, done] = state.table.current(&name.to_owned())?;
         (state.step.abs_diff(current_step) <= 2).then_some(Rates { received, done })
     }
@@ -88,6 +97,19 @@ mod tests {
     use duramen_types::{PartitionId, TopicId};
 
     use super::*;
+
+    #[test]
+    fn queue_has_rates_only_from_its_second_step_on() {
+        let history = History::default();
+        let received_at = |step: u64, ready: u64| {
+            let id = TopicPartition { topic: TopicId::NIL, partition: PartitionId::ZERO };
+            let summary = Summary { ready, ..Summary::default() };
+            history.record(step, vec![Some(("jobs".to_owned(), (id, LedgerId::new(1)), summary))]);
+            history.rates("jobs", step).map(|it| it.received)
+        };
+        assert_eq!(received_at(1, 30), None);
+        assert_eq!(received_at(2, 130), Some(10.0));
+    }
 
     #[test]
     fn charts_have_a_gap_while_a_node_has_too_many_ledgers() {
