@@ -29,6 +29,7 @@ def definitions(host, keys=1):
     binding = {"vhost": host, "source": "events", "destination": "jobs", "destination_type": "queue", "arguments": {}}
     return {
         "users": [{"name": "guest"}],
+        "global_parameters": [{"name": "cluster_name", "value": "shop"}],
         "vhosts": [{"name": host}],
         "policies": [{"name": "mirrored", "definition": {"ha-mode": "all"}}],
         "queues": [JOBS | common],
@@ -51,7 +52,7 @@ def api(cluster):
 def test_imported_definitions_route_and_are_exported_again(cluster, api):
     given = definitions("/shop eu")
     for _ in range(2):
-        assert call(api, "POST", "definitions", given)["skipped"] == {"users": 1, "permissions": 0, "policies": 1, "parameters": 0}
+        assert call(api, "POST", "definitions", given)["skipped"] == {"users": 1, "permissions": 0, "policies": 1, "parameters": 1}
     exported = call(api, "GET", "definitions/%2Fshop%20eu")
     assert (exported["queues"], exported["exchanges"]) == (given["queues"], given["exchanges"])
     assert exported["bindings"] == [given["bindings"][0] | {"properties_key": "0.%23"}]

@@ -29,6 +29,7 @@ struct Definitions {
     permissions: Vec<IgnoredAny>,
     topic_permissions: Vec<IgnoredAny>,
     parameters: Vec<Parameter>,
+    global_parameters: Vec<IgnoredAny>,
 }
 
 /// The component of a parameter that is a policy.
@@ -156,11 +157,12 @@ impl Call {
             self.set_default_type(name, kind).await?;
         }
         let imported = |role| policies.iter().filter(|it| it.id.role == role).count();
+        let parameters = all.parameters.len() + all.global_parameters.len();
         Ok(Reply::Json(json!({"skipped": {
             "users": all.users.len(),
             "permissions": all.permissions.len() + all.topic_permissions.len(),
             "policies": all.policies.len() - imported(PolicyRole::User),
-            "parameters": all.parameters.len() - imported(PolicyRole::Operator),
+            "parameters": parameters - imported(PolicyRole::Operator),
         }})))
     }
 
