@@ -4,6 +4,8 @@
 
 #[cfg(feature = "server")]
 mod decoders;
+#[cfg(feature = "gzip")]
+mod gzip;
 #[cfg(feature = "lz4")]
 pub(crate) mod lz4;
 #[cfg(feature = "snappy")]
@@ -13,7 +15,7 @@ mod zstd_read;
 
 use std::borrow::Cow;
 use std::fmt;
-use std::io::{self, Read, Write};
+use std::io::{self, BufRead, Write};
 use std::str::FromStr;
 
 use thiserror::Error;
@@ -156,7 +158,7 @@ pub(crate) fn decompress(
         Compression::None if payload.len() > limit => Err(Failure::Limit),
         Compression::None => return Ok(Cow::Borrowed(payload)),
         #[cfg(feature = "gzip")]
-        Compression::Gzip => read_capped(flate2::bufread::MultiGzDecoder::new(payload), limit),
+        Compression::Gzip => read_capped(gzip::reader(&mut gzip::new_state(), payload), limit),
         #[cfg(feature = "snappy")]
         Compression::Snappy => snappy::decompress(payload, limit),
         #[cfg(feature = "lz4")]
@@ -176,6 +178,11 @@ pub(crate) fn decompress(
     })
 }
 
+/// Size of a decompressed piece: large enough that the overhead of a piece does not matter, small
+/// enough for a processor's cache. What zstd accepts depends on it, so stored payloads are read in
+/// the pieces in which they were checked.
+const PIECE_BYTES: usize = 32 << 10;
+
 /// The compression level for zstd, which is its default.
 const ZSTD_LEVEL: i32 = 3;
 
@@ -191,13 +198,10 @@ fn zstd_window_log(limit: usize) -> u32 {
 
 /// Creates a decoder that accepts no larger window than the output may have.
 #[cfg(feature = "zstd")]
-fn zstd_decoder(
-    payload: &[u8],
-    limit: usize,
-) -> io::Result<zstd::stream::read::Decoder<'static, &[u8]>> {
+fn zstd_decoder(payload: &[u8], limit: usize) -> io::Result<impl BufRead> {
     let mut decoder = zstd::stream::read::Decoder::with_buffer(payload)?;
     decoder.window_log_max(zstd_window_log(limit))?;
-    Ok(decoder)
+    Ok(io::BufReader::with_capacity(PIECE_BYTES, decoder))
 }
 
 /// Why a payload was not decompressed.
@@ -213,10 +217,20 @@ impl From<io::Error> for Failure {
 }
 
 /// Reads to the end. Fails if there are more than `limit` bytes.
-fn read_capped(reader: impl Read, limit: usize) -> Result<Vec<u8>, Failure> {
+fn read_capped(mut reader: impl BufRead, limit: usize) -> Result<Vec<u8>, Failure> {
     let mut output = Vec::new();
-    reader.take((limit as u64).saturating_add(1)).read_to_end(&mut output)?;
-    if output.len() > limit { Err(Failure::Limit) } else { Ok(output) }
+    loop {
+        let piece = reader.fill_buf()?;
+        let bytes = piece.len();
+        if bytes == 0 {
+            return Ok(output);
+        }
+        if bytes > limit - output.len() {
+            return Err(Failure::Limit);
+        }
+        output.extend_from_slice(piece);
+        reader.consume(bytes);
+    }
 }
 
 #[cfg(test)]

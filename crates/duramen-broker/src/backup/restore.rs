@@ -385,15 +385,14 @@ impl<'a> Target<'a> {
         self.check_by_reading(batch).await
     }
 
-    /// Checks a batch like a produced one, but accepts the LZ4 payloads that earlier versions did.
+    /// Checks a batch like a produced one, but accepts the irregular payloads that earlier versions did.
     async fn check_whole(&self, batch: &Batch) -> Result<Timestamp, BrokerError> {
-        let is_lz4 = batch.header().attributes.compression()? == Compression::Lz4;
         // The topic's limit may have been higher when the batch was produced.
         match self.log.checks.check(batch.bytes(), usize::MAX).await {
             Ok(checked) => Ok(checked.max_timestamp),
             Err(BrokerError::Batch(
                 BatchError::Decompress { .. } | BatchError::BadRecord { .. },
-            )) if is_lz4 => self.check_by_reading(batch).await,
+            )) => self.check_by_reading(batch).await,
             Err(error) => Err(error),
         }
     }

@@ -1,7 +1,7 @@
 //! Expected bytes of our batches and of another implementation's, and property tests with damaged
 //! bytes.
 
-mod lz4_frames;
+mod irregular;
 
 use std::io::Write as _;
 

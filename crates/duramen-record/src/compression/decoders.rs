@@ -3,19 +3,12 @@
 use std::fmt;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read};
 
-use flate2::{Decompress, FlushDecompress, Status};
+use flate2::Decompress;
 use lz4_flex::frame::FrameDecoder;
 use zstd::stream::read::Decoder as ZstdDecoder;
-use zstd::zstd_safe::DCtx;
+use zstd::zstd_safe::{DCtx, find_frame_compressed_size};
 
-use super::{Failure, ZSTD_WINDOW_LOG_MAX, lz4, snappy};
-
-/// Size of a decompressed piece: large enough that the overhead of a piece does not matter, small
-/// enough for a processor's cache.
-const PIECE_BYTES: usize = 32 << 10;
-
-/// Binary logarithm of the largest window of a gzip stream.
-const GZIP_WINDOW_LOG: u8 = 15;
+use super::{Failure, PIECE_BYTES, ZSTD_WINDOW_LOG_MAX, gzip, lz4, snappy};
 
 /// Decoder state for payloads that are checked but not kept. Use the same value for many batches,
 /// so that they share the decoders. It keeps memory for the largest Snappy block and for zstd's
@@ -36,13 +29,14 @@ impl fmt::Debug for Decoders {
 impl Decoders {
     /// Reads a gzip payload with one or more members.
     pub(crate) fn gzip<'a>(&'a mut self, payload: &'a [u8]) -> impl BufRead {
-        let state = self.gzip.get_or_insert_with(|| Decompress::new_gzip(GZIP_WINDOW_LOG));
-        state.reset(true);
-        BufReader::with_capacity(PIECE_BYTES, Gzip { state, payload, is_member_done: false })
+        gzip::reader(self.gzip.get_or_insert_with(gzip::new_state), payload)
     }
 
     /// Reads a zstd payload.
     pub(crate) fn zstd<'a>(&'a mut self, payload: &'a [u8]) -> io::Result<impl BufRead> {
+        if has_large_window(payload) {
+            return Err(ErrorKind::InvalidData.into());
+        }
         let state = match &mut self.zstd {
             Some(state) => state,
             none => none.insert(DCtx::try_create().ok_or(ErrorKind::OutOfMemory)?),
@@ -65,37 +59,20 @@ impl Decoders {
     }
 }
 
-/// The members of a gzip payload.
-struct Gzip<'a> {
-    state: &'a mut Decompress,
-    payload: &'a [u8],
-    is_member_done: bool,
-}
-
-impl Read for Gzip<'_> {
-    fn read(&mut self, output: &mut [u8]) -> io::Result<usize> {
-        loop {
-            if self.is_member_done {
-                if self.payload.is_empty() {
-                    return Ok(0);
-                }
-                self.state.reset(true);
-                self.is_member_done = false;
-            }
-            let (read, written) = (self.state.total_in(), self.state.total_out());
-            let status = self.state.decompress(self.payload, output, FlushDecompress::None)?;
-            let read = usize::try_from(self.state.total_in() - read).map_err(io::Error::other)?;
-            let written = self.state.total_out() - written;
-            self.payload = self.payload.get(read..).unwrap_or_default();
-            self.is_member_done = status == Status::StreamEnd;
-            if written > 0 {
-                return usize::try_from(written).map_err(io::Error::other);
-            }
-            if read == 0 && !self.is_member_done {
-                return Err(ErrorKind::UnexpectedEof.into());
-            }
+/// Whether a zstd frame states a window above the limit. The library ignores the limit for a frame
+/// that fits into one piece, but the decoders of clients do not.
+fn has_large_window(mut payload: &[u8]) -> bool {
+    const SINGLE_SEGMENT: u8 = 1 << 5;
+    while let Ok(frame_bytes) = find_frame_compressed_size(payload) {
+        if let [0x28, 0xb5, 0x2f, 0xfd, flags, window, ..] = *payload
+            && flags & SINGLE_SEGMENT == 0
+            && u32::from(window) > (ZSTD_WINDOW_LOG_MAX - 10) << 3
+        {
+            return true;
         }
+        payload = payload.get(frame_bytes..).unwrap_or_default();
     }
+    false
 }
 
 /// The blocks of a Snappy payload, one at a time.

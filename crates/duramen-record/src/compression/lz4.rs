@@ -19,7 +19,7 @@ const EMPTY_BLOCK: [u8; 4] = [0, 0, 0, 0x80];
 const EMPTY_CHECKSUM: [u8; 4] = [0x05, 0x5d, 0xcc, 0x02];
 
 /// The most empty blocks and further frames in a payload that is read. The decoder clears up to
-/// 4 MiB for each frame.
+/// 8 MiB for each frame.
 pub(crate) const GAPS_MAX: usize = 16;
 
 /// Appends one frame of independent 64 KiB blocks. Java clients use the same format, and all
