@@ -10,7 +10,8 @@
 //! }
 //! ```
 //!
-//! Tagged fields are written only if their value is not the default. Unknown ones are skipped.
+//! Tagged fields are written only if their value is not the default. Unknown ones, and those of
+//! other versions, are skipped.
 
 /// Declares messages with their encoding.
 macro_rules! messages {
@@ -38,7 +39,7 @@ macro_rules! messages {
                 for _ in 0..from.tag_count()? {
                     let (tag, mut content) = from.tag()?;
                     match tag {
-                        $($($($tag => {
+                        $($($($tag if ($versions).contains(&from.version()) => {
                             message.$field = $crate::format::Wire::read(&mut content)?;
                         })?)?)*
                         _ => {}

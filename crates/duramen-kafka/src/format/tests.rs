@@ -243,6 +243,16 @@ fn unknown_tagged_fields_and_trailing_bytes_are_skipped() {
 }
 
 #[test]
+fn tagged_field_of_a_later_version_is_skipped() {
+    let state = ReplicaState { replica_id: 3, replica_epoch: 3 };
+    let request = FetchRequest { replica_state: state, ..FetchRequest::default() };
+    // Version 14 differs only by this field and the id at its start.
+    let bytes = [encoded(&-1_i32, 14, true), encoded(&request, 15, true)].concat();
+    let read = FetchRequest::read(&mut Reader::new(bytes.into(), 14, true));
+    assert_eq!(read, Ok(FetchRequest::default()));
+}
+
+#[test]
 fn long_text_is_cut_where_its_length_has_sixteen_bits() {
     let text = "é".repeat(20_000);
     let bytes = encoded(&text, 0, false);
