@@ -2,6 +2,9 @@
 
 use std::fmt;
 
+/// Upper limit of the counters. No group reaches it, so a higher value in a snapshot is damage.
+pub(crate) const COUNTER_MAX: u64 = 1 << 62;
+
 macro_rules! epoch {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
@@ -24,11 +27,11 @@ macro_rules! epoch {
                 self.0
             }
 
-            /// The next epoch. The largest value never changes, but reaching it would take 2^64
+            /// The next epoch. It stays at its upper limit, but reaching that would take 2^62
             /// changes.
             #[must_use]
             pub const fn next(self) -> Self {
-                Self(self.0.saturating_add(1))
+                if self.0 < COUNTER_MAX { Self(self.0 + 1) } else { self }
             }
         }
 

@@ -20,7 +20,7 @@ use super::{
     read_foreign, read_partitions, read_resolution, read_subscription, write_partitions,
     write_resolution, write_subscription,
 };
-use crate::epoch::{GroupEpoch, MemberEpoch};
+use crate::epoch::{COUNTER_MAX, GroupEpoch, MemberEpoch};
 use crate::error::DecodeError;
 use crate::group::{Classic, Group, Size};
 use crate::holdings::Holding;
@@ -28,10 +28,6 @@ use crate::member::Member;
 use crate::name::MemberId;
 use crate::offsets::CommittedOffset;
 use crate::state::State;
-
-/// Upper limit of the counters. No group reaches it, so a higher value is damage; it could also
-/// overflow.
-const COUNTER_MAX: u64 = 1 << 62;
 
 impl State {
     /// Writes the state in the format of snapshots. It is written in pieces because a full shard

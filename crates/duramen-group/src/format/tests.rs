@@ -317,6 +317,18 @@ fn later_versions_and_unknown_kinds_are_rejected() {
 }
 
 #[test]
+fn state_with_the_highest_epochs_stays_decodable() {
+    let highest = (GroupEpoch::new(1 << 62), MemberEpoch::new(1 << 62));
+    let mut state = State::decode(&State { deleted_epochs: highest, ..State::default() }.encode());
+    for command in commands() {
+        let mut next = state.unwrap();
+        next.apply(&command);
+        state = State::decode(&next.encode());
+        assert_eq!(state, Ok(next));
+    }
+}
+
+#[test]
 fn inconsistent_snapshot_is_rejected() {
     let broken = |edit: fn(&mut crate::Group)| {
         let mut state = state(6);
