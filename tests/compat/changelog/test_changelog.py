@@ -42,6 +42,8 @@ def readers():
     run("go", "build", "-o", BUILT / "kafka-go", "./records", cwd=HERE / "../go")
     run("npm", "ci", "--silent", "--no-audit", "--no-fund", cwd=HERE / "../node")
     run(sys.executable, "-m", "pip", "install", "-q", "--upgrade", "--target", BUILT / "python", "kafka-python==2.0.2")
+    # Its own copy of six cannot be imported since Python 3.12.
+    run(sys.executable, "-m", "pip", "install", "-q", "--upgrade", "--target", BUILT / "python/kafka/vendor", "six==1.17.0")
     run("mvn", "-q", "-B", "dependency:build-classpath", f"-Dmdep.outputFile={BUILT}/classpath", cwd=HERE / "../java")
     return {
         "kafka-go": [BUILT / "kafka-go"],
