@@ -40,9 +40,9 @@ probability = 0.1
 """
 
 
-def create(cluster, *topics):
+def create(cluster, *topics, replicas=-1):
     admin = ck_admin.AdminClient({"bootstrap.servers": cluster.kafka})
-    for created in admin.create_topics([ck_admin.NewTopic(it, PARTITIONS) for it in topics]).values():
+    for created in admin.create_topics([ck_admin.NewTopic(it, PARTITIONS, replicas) for it in topics]).values():
         created.result(timeout=30)
 
 
@@ -245,12 +245,14 @@ def test_records_are_copied_exactly_once_while_leaders_are_killed(tmp_path, prot
         cluster.stop()
 
 
-def test_commands_say_that_a_transaction_holds_records_back(cluster, name):
+@pytest.mark.parametrize("replicas", [-1, 1])
+def test_commands_say_that_a_transaction_holds_records_back(cluster, name, replicas):
+    """The node that a command asks first may lag, or have no replica."""
     def duramen(*arguments):
         command = [os.environ.get("DURAMEN", "duramen"), *arguments, "--servers", cluster.grpc]
         return subprocess.run(command, capture_output=True, text=True, stdin=subprocess.DEVNULL)
 
-    create(cluster, name)
+    create(cluster, name, replicas=replicas)
     assert duramen("queue", "create", name).returncode == 0
     assert "transaction" not in duramen("consume", name).stderr
     producer = transactional(cluster, name)
@@ -258,5 +260,7 @@ def test_commands_say_that_a_transaction_holds_records_back(cluster, name):
     for command in (["consume"], ["replay"], ["queue", "explain"]):
         # A busy machine may miss the timeout of the note.
         notes = (duramen(*command, name).stderr for _ in range(5))
-        assert any(f"offsets 0 to 0 of {name}-0 wait for an open transaction" in it for it in notes), command
+        note = next(filter(lambda it: "open transaction" in it, notes), "")
+        for partition in range(PARTITIONS):
+            assert f"offsets 0 to 0 of {name}-{partition} wait for an open transaction" in note, command
     assert "may need a restart" in duramen("txn", "abort", name, "--yes").stdout

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use duramen_client::{Admin, ClientError};
+use duramen_client::{Admin, ClientError, Offset, PartitionId};
+use futures::{StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream};
 
 use crate::{limits, output};
 
@@ -21,14 +22,34 @@ pub async fn note(admin: &Admin, topics: impl IntoIterator<Item = String>) {
 
 async fn find(admin: &Admin, topic: &str) -> Result<Vec<String>, ClientError> {
     // In this order, records that arrive between the two calls do not count as held back.
-    let stored = admin.describe_topic(topic).await?.partitions;
+    let ends = log_ends(admin, topic).await?;
     let readable = admin.list_offsets(topic, &BTreeMap::new()).await?;
-    let notes = stored.iter().filter_map(|partition| {
-        let (id, first) = (partition.id, readable.get(&partition.id)?.high_watermark);
-        let last = partition.high_watermark.filter(|end| *end > first)?.saturating_sub(1);
+    let notes = ends.into_iter().filter_map(|(id, end)| {
+        let first = readable.get(&id)?.high_watermark;
+        if end <= first {
+            return None;
+        }
+        let last = end.saturating_sub(1);
         Some(format!(
             "offsets {first} to {last} of {topic}-{id} wait for an open transaction; see `duramen txn list`"
         ))
     });
     Ok(notes.collect())
+}
+
+/// Asks the leaders for the ends of a topic. A user who may not read it gets the ends that one node
+/// knows, which may lag or lack partitions.
+async fn log_ends(
+    admin: &Admin,
+    topic: &str,
+) -> Result<BTreeMap<PartitionId, Offset>, ClientError> {
+    let partitions = admin.describe_topic(topic).await?.partitions;
+    let ids: Vec<PartitionId> = partitions.iter().map(|it| it.id).collect();
+    let calls = stream::iter(ids).map(|id| admin.log_end(topic, id).map_ok(move |end| (id, end)));
+    match calls.buffer_unordered(limits::HINT_CALLS_AT_ONCE).try_collect().await {
+        Ok(ends) => Ok(ends),
+        Err(_) => {
+            Ok(partitions.iter().filter_map(|it| Some((it.id, it.high_watermark?))).collect())
+        }
+    }
 }

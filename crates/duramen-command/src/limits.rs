@@ -54,6 +54,9 @@ pub const DOCTOR_EXAMPLES: usize = 5;
 /// How long a command spends on a hint that it can do without.
 pub const HINT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How many partitions a command asks at the same time for a hint.
+pub(crate) const HINT_CALLS_AT_ONCE: usize = 32;
+
 /// A command that has not connected after this time checks whether any server listens. A running
 /// node usually answers sooner, and a person does not notice the delay.
 pub(crate) const UNREACHABLE_NOTE_DELAY: Duration = Duration::from_millis(250);
