@@ -156,7 +156,7 @@ async fn consume(args: ConsumeArgs, context: Context) -> Result<(), CliError> {
     };
     sink.flush()?;
     if sink.left > 0 && !matches!(outcome, Err(CliError::Interrupted)) && !args.follow {
-        duramen_command::held_back::note(&client.admin(), [topic.to_owned()]).await;
+        duramen_command::held_back::note(&client, [topic.to_owned()]).await;
     }
     match outcome {
         // With `--follow`, a signal is the normal way to exit.

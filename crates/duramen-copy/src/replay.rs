@@ -105,7 +105,7 @@ pub(crate) async fn run(args: ReplayArgs, context: Context) -> Result<(), CliErr
     let client = args.client.connect(&context).await?;
     let mut signals = Signals::with_forced_exit(&context.env)?;
     let topic = signals.interruptible(client.admin().describe_topic(&args.topic)).await?;
-    duramen_command::held_back::note(&client.admin(), [args.topic.clone()]).await;
+    duramen_command::held_back::note(&client, [args.topic.clone()]).await;
     let Some(to) = args.to.clone() else {
         let plan = signals
             .interruptible(Plan::new(&client, &topic, &args.selection(), since, until))

@@ -27,7 +27,7 @@ pub(super) async fn run(args: &ExplainArgs, context: &Context) -> Result<(), Cli
     let client = args.client.connect(context).await?;
     let group = client.groups().describe(&args.group).await?;
     let topics: Vec<_> = group.partitions.iter().map(|it| topic_text(&it.partition)).collect();
-    duramen_command::held_back::note(&client.admin(), topics).await;
+    duramen_command::held_back::note(&client, topics).await;
     let causes = causes(&group, args.topic.as_deref(), args.partition)?;
     if context.json {
         return output::json(&ExplainJson::new(&group, &causes));

@@ -54,7 +54,7 @@ pub(super) async fn run(args: &ReplayArgs, context: &Context) -> Result<(), CliE
     let client = args.client.connect(context).await?;
     let mut signals = Signals::with_forced_exit(&context.env)?;
     let mut job = signals.interruptible(args.start(&client, context)).await?;
-    held_back::note(&client.admin(), [args.topic.clone()]).await;
+    held_back::note(&client, [args.topic.clone()]).await;
     let shadow = job.group().to_owned();
     let outcome = pump(&mut job, &renderer, &mut signals).await;
     if matches!(outcome, Err(CliError::OutputClosed)) {

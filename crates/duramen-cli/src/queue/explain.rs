@@ -26,7 +26,7 @@ pub(super) async fn run(args: ExplainArgs, context: &Context) -> Result<(), CliE
     let client = args.queue.client.connect(context).await?;
     let explanations = client.queue(&args.queue.name).explain(args.message).await?;
     let topics: Vec<_> = explanations.iter().map(|it| it.topic.to_string()).collect();
-    duramen_command::held_back::note(&client.admin(), topics).await;
+    duramen_command::held_back::note(&client, topics).await;
     if explanations.is_empty() {
         let alter = duramen("queue alter").operand(&args.queue.name).flags("--topic TOPIC");
         return Err(CliError::Failed(format!("the queue reads no topics; add one with: {alter}")));

@@ -259,15 +259,7 @@ impl Admin {
     }
 
     /// Returns the end of a partition, including the offsets that open transactions hold back.
-    /// This needs the permission to read the topic.
-    ///
-    /// # Errors
-    /// [`ClientError`].
-    pub async fn log_end(
-        &self,
-        topic: &str,
-        partition: PartitionId,
-    ) -> Result<Offset, ClientError> {
+    async fn log_end(&self, topic: &str, partition: PartitionId) -> Result<Offset, ClientError> {
         let request = v1::FetchRequest {
             topic: topic.to_owned(),
             partition: partition.get(),
