@@ -2,6 +2,7 @@
 
 import queue
 import time
+from datetime import UTC, datetime, timedelta
 
 import grpc
 import pytest
@@ -9,7 +10,7 @@ from google.api_core.exceptions import Aborted, FailedPrecondition, InvalidArgum
 from google.cloud.pubsub_v1.types import PublishRequest
 from secured import PATIENCE, wait_for
 from signing import run
-from test_pubsub import Api, bodies, numbers, read
+from test_pubsub import Api, bodies, duramen, numbers, read
 
 pytestmark = pytest.mark.filterwarnings("ignore:The return_immediately flag")
 
@@ -98,6 +99,55 @@ def test_seek_takes_back_the_deliveries_before_it(api, fields):
     api.ack(old)
     api.subscriber.seek({"subscription": api.subscription, "time": old[0].message.publish_time})
     assert bodies(api.ready()) == numbers(3)
+
+
+def produce_at(cluster, name, *times):
+    """Writes a record for each time, as a producer whose clock shows it. Returns their bodies."""
+    lines = [b'{"time":%d}' % (at * 1000) for at in times]
+    for line in lines:
+        duramen(cluster, "produce", name, "--timestamp-field", "time", input=line)
+    return lines
+
+
+@pytest.mark.parametrize("fields", [{}, {"retain_acked_messages": True}])
+def test_seek_to_a_publish_time_keeps_a_message_from_a_clock_that_is_ahead(cluster, name, api, fields):
+    api.create(**fields)
+    api.publish(b"before")
+    ahead = produce_at(cluster, name, time.time() + 3)
+    api.publish(b"after")
+    old = api.pull(3)
+    api.subscriber.seek({"subscription": api.subscription, "time": old[1].message.publish_time})
+    assert bodies(api.ready()) == [*ahead, b"after"]
+
+
+def test_older_message_with_a_future_timestamp_does_not_hold_back_a_seek(cluster, name, api):
+    api.create()
+    produce_at(cluster, name, time.time() + 1800)
+    stored = time.time()
+    wait_for(lambda: time.time() > stored + 4)
+    api.publish(b"recent")
+    api.subscriber.seek({"subscription": api.subscription, "time": datetime.now(UTC) + timedelta(seconds=2)})
+    assert api.ready() == []
+
+
+def test_seek_replays_nothing_from_before_the_subscription(cluster, name, api):
+    api.publisher.create_topic(name=api.topic)
+    produce_at(cluster, name, time.time() + 1800)
+    stored = time.time()
+    wait_for(lambda: time.time() > stored + 1)
+    api.subscribe(retain_acked_messages=True)
+    api.publish(b"own")
+    (own,) = api.pull(1)
+    api.subscriber.seek({"subscription": api.subscription, "time": own.message.publish_time})
+    assert bodies(api.ready()) == [b"own"]
+
+
+def test_seek_keeps_a_later_message_with_an_old_timestamp(cluster, name, api):
+    api.create()
+    before = int(time.time())
+    old = produce_at(cluster, name, before - 1800)
+    api.subscriber.seek({"subscription": api.subscription, "time": {"seconds": before - 60}})
+    assert bodies(api.ready()) == old
 
 
 def test_many_failed_acknowledgements_fit_the_trailers(api):

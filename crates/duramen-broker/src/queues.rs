@@ -47,6 +47,7 @@ mod sessions;
 pub(crate) mod settle;
 pub(crate) mod shared;
 mod shown_settings;
+mod since;
 mod single;
 mod sources;
 mod streams;

@@ -3,8 +3,8 @@
 use duramen_broker::Source;
 use duramen_metadata::{Queue, Topic};
 use duramen_queue::Start;
-use duramen_types::Timestamp;
 use duramen_types::label::is_set;
+use duramen_types::{Offset, Timestamp, TopicPartition};
 use tonic::Code;
 
 use crate::call::Call;
@@ -39,26 +39,38 @@ async fn seek_time(call: &Call, queue: &Queue, time: Timestamp) -> Result<(), Ca
     let created =
         queue.settings.get(CREATED).and_then(|it| it.parse().ok()).map(Timestamp::from_millis);
     let replays_all = subscriptions::topics_of(call, queue)?.iter().all(|it| retains(it));
-    match created.filter(|_| !replays_all) {
-        Some(_) if !is_set(&queue.settings, RETAIN_ACKED) => {
-            queues.skip_messages(session, name, Start::Time(time)).await?
-        }
-        Some(created) if time < created => {
-            // The leader's clock may be behind that of the creation, but no open message may be skipped.
-            let planned =
-                queues.reset_queue(session, name, |_| Some(Start::Time(created)), None).await?;
-            let mut starts = Vec::new();
-            for ((source, summary), (first, _)) in
-                queues.describe_queue(session, name).await?.into_iter().zip(planned)
-            {
-                starts.push((source, Start::Offset(summary?.first_offset.min(first.offset))));
-            }
-            let start = |source: &Source| starts.iter().find(|it| it.0 == *source).map(|it| it.1);
-            queues.reset_queue(session, name, start, Some(0)).await?;
-        }
-        _ => _ = queues.reset_queue(session, name, |_| Some(Start::Time(time)), Some(0)).await?,
+    let created = created.filter(|_| !replays_all);
+    if created.is_some() && !is_set(&queue.settings, RETAIN_ACKED) {
+        return Ok(queues.skip_messages(session, name, time).await?);
     }
+    let mut starts = queues.find_since(session, name, time).await?;
+    if let Some(created) = created {
+        for (partition, first) in first_offsets(call, name, created).await? {
+            starts.entry(partition).and_modify(|start| *start = first.max(*start));
+        }
+    }
+    // A partition without a start was added during this call.
+    let start = |source: &Source| starts.get(&source.id).copied().map(Start::Offset);
+    queues.reset_queue(session, name, start, Some(0)).await?;
     Ok(())
+}
+
+/// Returns the first message that a subscription has had in each partition.
+async fn first_offsets(
+    call: &Call,
+    name: &str,
+    created: Timestamp,
+) -> Result<Vec<(TopicPartition, Offset)>, CallError> {
+    let queues = call.broker().queues();
+    let session = &call.session;
+    let planned = queues.reset_queue(session, name, |_| Some(Start::Time(created)), None).await?;
+    let described = queues.describe_queue(session, name).await?;
+    let mut offsets = Vec::new();
+    for ((source, summary), (first, _)) in described.into_iter().zip(planned) {
+        // The leader's clock may be behind that of the creation, but no open message may be skipped.
+        offsets.push((source.id, summary?.first_offset.min(first.offset)));
+    }
+    Ok(offsets)
 }
 
 async fn seek_snapshot(call: &Call, queue: &str, name: &str) -> Result<(), CallError> {

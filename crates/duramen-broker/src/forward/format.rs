@@ -331,7 +331,7 @@ mod tests {
 
     #[test]
     fn calls_have_fixed_bytes() {
-        let calls: [(&[u8], _); 9] = [
+        let calls: [(&[u8], _); 10] = [
             (&[0, 1, 2, 3], "Queue(LedgerId(1), MetadataIndex(2), Describe)"),
             (&[1, 1, 2], "History(LedgerId(1), Offset(2))"),
             (&[2, 1, b'x'], "Produce(b\"x\")"),
@@ -340,6 +340,7 @@ mod tests {
             (&[3, 2, 1, 0], "LatestTimestamp"),
             (&[3, 3, 1, 0], "First"),
             (&[3, 4, 7, 1, 0], "Last(7)"),
+            (&[3, 5, 7, 8, 1, 0], "TimestampFrom(Offset(7), "),
             (&[4, 1, 2], "Fetch(Offset(1), 2)"),
         ];
         for (call, text) in calls {

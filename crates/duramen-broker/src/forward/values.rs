@@ -42,6 +42,8 @@ pub enum Position {
     First,
     /// This many records before the high watermark.
     Last(u64),
+    /// Like `Timestamp`, among the records from an offset on. Needs feature level 14.
+    TimestampFrom(Offset, Timestamp),
 }
 
 /// The transactions of a partition at the time of a fetch.

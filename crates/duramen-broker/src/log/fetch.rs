@@ -338,9 +338,13 @@ impl Reader {
             Position::Offset(offset) => offset,
             Position::First => progress.log_start_offset,
             Position::Last(count) => end.saturating_sub(count).max(progress.log_start_offset),
-            Position::Timestamp(_) | Position::LatestTimestamp => {
+            Position::Timestamp(_) | Position::TimestampFrom(..) | Position::LatestTimestamp => {
                 let found = match position {
                     Position::Timestamp(time) => self.find(time, progress).await?,
+                    Position::TimestampFrom(from, time) => {
+                        let log_start_offset = progress.log_start_offset.max(from);
+                        self.find(time, Progress { log_start_offset, ..progress }).await?
+                    }
                     _ => self.find_latest(progress).await?,
                 };
                 let found =

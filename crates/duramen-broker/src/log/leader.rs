@@ -76,7 +76,7 @@ impl Log {
     }
 
     /// Finds the offset of a position at the leader, and waits up to `wait` for a record there.
-    pub(super) async fn locate_at_leader(
+    pub(crate) async fn locate_at_leader(
         &self,
         local: &Arc<ServingNode>,
         caller: &Caller,

@@ -6,7 +6,7 @@ use duramen_boxed::boxed;
 use duramen_queue::{
     Call, Counted, Filter, Job, JobAction, JobState, QueueError, Reply, Selection, Start,
 };
-use duramen_types::{FeatureLevel, Offset};
+use duramen_types::{FeatureLevel, Offset, Timestamp};
 
 use super::Queues;
 use super::sources::{MessageId, OpenQueue, Source, authorize_definition};
@@ -96,8 +96,9 @@ impl Queues {
         resets.await.into_iter().collect()
     }
 
-    /// Removes the messages before a start. Unlike a reset, this replays nothing that has ended.
-    /// From feature level 14 on, later messages that are with a worker are delivered again.
+    /// Removes the messages before the first one [since a time](Self::find_since). Unlike a reset, this
+    /// replays nothing that has ended. From feature level 14 on, later messages that are with a worker
+    /// are delivered again.
     ///
     /// # Errors
     /// [`BrokerError`], also below feature level 10.
@@ -106,14 +107,14 @@ impl Queues {
         &self,
         session: &Session,
         name: &str,
-        to: Start,
+        time: Timestamp,
     ) -> Result<(), BrokerError> {
         let open = &self.open_queue(session, Operation::Alter, name).await?;
         open.local.metadata().state().require(FeatureLevel::TEN)?;
         authorize_definition(open.local, session, &open.queue)?;
         let can_revoke = open.local.metadata().state().require(FeatureLevel::FOURTEEN).is_ok();
         let skips = open.sources().into_iter().map(|source| async move {
-            let mut to = to;
+            let mut to = Start::Offset(open.first_since(session, &source, time).await?);
             while let Reply::Purged { next: Some(offset), .. } =
                 open.call_examined(&source, Call::Skip(to)).await?
             {

@@ -14,7 +14,8 @@ use super::{ChangeArgs, describe, peek};
 
 #[derive(Debug, Args)]
 pub struct ResetArgs {
-    /// The new start; a time selects the first record that was appended then or later
+    /// The new start; a time selects the first record that was appended then or later, whatever
+    /// its timestamp
     #[arg(long, value_name = "TIME|earliest|latest")]
     to: String,
     #[command(flatten)]
