@@ -26,9 +26,10 @@ const SHOW_EVERY: u64 = 25;
 const SEEDS_FOR_ALL_BRANCHES: u64 = 300;
 
 /// The counters of the checks that only some seeds run.
-const RARE_CHECKS: [&str; 14] = [
+const RARE_CHECKS: [&str; 15] = [
     "diagnoses",
     "leases_after_catalog",
+    "publish_time_seeks",
     "restored_groups",
     "restored_offsets",
     "restored_queues",

@@ -132,6 +132,11 @@ impl Plan {
         self.sickness.is_none_or(|it| it.episode.at + it.episode.lasts < at)
     }
 
+    /// Whether a fault moves a clock.
+    pub(crate) fn has_clock_jumps(&self) -> bool {
+        self.episodes.iter().chain(&self.common_fault).any(|it| it.kind == FaultKind::Clock)
+    }
+
     /// Whether a majority may have the same wrong time. The checks of most loads rely on its time.
     pub(in crate::simulation) fn allows_wrong_time(&self) -> bool {
         let timeless = [Load::Records, Load::Kafka, Load::Bulk, Load::Group];

@@ -1,14 +1,16 @@
 //! A subscription of Pub/Sub that keeps returning to its start, by a seek or by Kafka's
 //! `AlterShareGroupOffsets`. Each acknowledged message must then arrive again, despite old ack ids.
+//! A seek to the publish time of a message must return that message and the later ones.
 
 use std::cell::Cell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use duramen_client::Client;
-use duramen_types::FeatureLevel;
+use duramen_types::time::{Reading, show};
+use duramen_types::{FeatureLevel, Timestamp};
 use http::Request;
 use serde_json::{Value, json};
 use tokio::time::sleep;
@@ -30,6 +32,7 @@ const SNAPSHOT: &str = "projects/sim/snapshots/empty";
 #[derive(Clone, Copy, Debug)]
 enum Way {
     Time,
+    PublishTime,
     Snapshot,
     ShareGroup,
 }
@@ -43,6 +46,21 @@ struct Account {
     owed: BTreeSet<String>,
     /// The ack ids that the client has not sent yet.
     receipts: Vec<String>,
+    /// The publish time of each message that has arrived.
+    published: BTreeMap<String, Timestamp>,
+    /// The latest target of a seek that got no response. The seek may take effect at any time, so
+    /// earlier messages are never owed again.
+    unanswered_seek: Option<Timestamp>,
+}
+
+impl Account {
+    /// Expects the messages that were published at a time or later to arrive again.
+    fn owe_since(&mut self, time: Option<Timestamp>) {
+        self.owed.clone_from(&self.acknowledged);
+        for since in [time, self.unanswered_seek].into_iter().flatten() {
+            self.owed.retain(|text| self.published.get(text).is_some_and(|at| *at >= since));
+        }
+    }
 }
 
 pub(super) struct Replays<'a> {
@@ -87,8 +105,8 @@ impl<'a> Replays<'a> {
             // An earlier return must be complete, or this one would hide what it has lost.
             let is_due = account.owed.is_empty() && self.rng.percent(25);
             // The next step sends the old ack ids, before the messages can arrive again.
-            if is_due && Box::pin(self.rewind(line, &mut kafka)).await {
-                account.owed.clone_from(&account.acknowledged);
+            if is_due {
+                Box::pin(self.rewind(line, &mut kafka, &mut account)).await;
             }
             acknowledge(line, &mut account).await;
             sleep(Duration::from_millis(self.rng.of(0..=2 * PAUSE_MS))).await;
@@ -112,30 +130,42 @@ impl<'a> Replays<'a> {
         let request = json!({ "maxMessages": 50, "returnImmediately": true });
         let answer = attempt(line, SUBSCRIPTION, "pull", request).await.unwrap_or_default();
         for message in answer["receivedMessages"].as_array().into_iter().flatten() {
-            match received(message) {
-                Ok(message) => {
-                    account.owed.remove(&message.text);
-                    account.receipts.push(message.receipt);
-                }
-                Err(problem) => self.world.violated(format!("queue {NAME}: {problem}")),
+            if let Err(problem) = note_arrival(account, message) {
+                self.world.violated(format!("queue {NAME}: {problem}"));
             }
         }
     }
 
-    /// Returns whether the cluster has acknowledged the return.
-    async fn rewind(&self, line: &Line, kafka: &mut Session<'_>) -> bool {
-        let way = self.rng.pick(&[Way::Time, Way::Snapshot, Way::ShareGroup]);
+    async fn rewind(&self, line: &Line, kafka: &mut Session<'_>, account: &mut Account) {
+        let way = self.rng.pick(&[Way::Time, Way::PublishTime, Way::Snapshot, Way::ShareGroup]);
         let seek = async |request| attempt(line, SUBSCRIPTION, "seek", request).await.is_ok();
+        let mut since = None;
         let (is_done, counter) = match way {
             Way::Time => (seek(json!({ "time": "2000-01-01T00:00:00Z" })).await, "time_seeks"),
+            Way::PublishTime => {
+                let Some(time) = self.draw_publish_time(account) else { return };
+                since = Some(time);
+                (seek(json!({ "time": show(time) })).await, "publish_time_seeks")
+            }
             Way::Snapshot => (seek(json!({ "snapshot": SNAPSHOT })).await, "snapshot_seeks"),
             Way::ShareGroup => (kafka.rewind_share_group(NAME, NAME).await, "share_resets"),
         };
-        self.world.note(format_args!("{NAME} returns by {way:?}: {is_done}"));
+        self.world.note(format_args!("{NAME} returns by {way:?} to {since:?}: {is_done}"));
         if is_done {
             self.world.count(counter);
+            account.owe_since(since);
+        } else {
+            account.unanswered_seek = account.unanswered_seek.max(since);
         }
-        is_done
+    }
+
+    /// After a jump of a clock, a publish time may be hours away from the time of storage.
+    fn draw_publish_time(&self, account: &Account) -> Option<Timestamp> {
+        let times: Vec<_> = account.published.values().copied().collect();
+        if times.is_empty() || self.world.plan.has_clock_jumps() {
+            return None;
+        }
+        Some(self.rng.pick(&times))
     }
 
     async fn drain(
@@ -163,6 +193,16 @@ impl<'a> Replays<'a> {
         }
         Err(format!("the messages {:?} have not arrived again", account.owed))
     }
+}
+
+fn note_arrival(account: &mut Account, wire: &Value) -> Outcome {
+    let message = received(wire)?;
+    let time = wire["message"]["publishTime"].as_str().ok_or("no publish time")?;
+    let time = Reading::parse(time).map_err(|_| format!("the publish time is {time:?}"))?;
+    account.owed.remove(&message.text);
+    account.published.insert(message.text, time.at);
+    account.receipts.push(message.receipt);
+    Ok(())
 }
 
 async fn acknowledge(line: &Line, account: &mut Account) {
