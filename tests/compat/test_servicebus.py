@@ -184,6 +184,19 @@ def test_scheduled_message_waits_and_can_be_cancelled(client, name, subscription
         assert [(it.sequence_number, it.state) for it in peek(receiver)] == [(kept, ServiceBusMessageState.SCHEDULED)]
 
 
+def test_batch_deletion_spares_a_scheduled_message_that_became_due_later(client, receiver, name):
+    with client.get_queue_sender(name) as sender:
+        scheduled = ServiceBusMessage("scheduled", scheduled_enqueue_time_utc=datetime.now(UTC) + timedelta(seconds=4))
+        sender.send_messages([scheduled, ServiceBusMessage("old"), ServiceBusMessage("old")])
+    sent = peek(receiver, 3)[2].enqueued_time_utc
+    wait_for(lambda: peek(receiver)[0].state == ServiceBusMessageState.ACTIVE)
+    # Python's client has no method for this request of .NET's.
+    request = {"message-count": 2, "enqueued-time-utc": {"TYPE": "TIMESTAMP", "VALUE": round(sent.timestamp() * 1000)}}
+    answer = receiver._mgmt_request_response_with_retry(b"com.microsoft:batch-delete-messages", request, lambda _, message, *rest, **more: message.value)
+    assert (answer[b"message-count"], texts(peek(receiver))) == (2, ["scheduled"])
+    assert [(str(it), it.delivery_count) for it in receive(receiver)] == [("scheduled", 0)]
+
+
 def test_expired_message_becomes_a_dead_letter(client, admin, name):
     admin.create_queue(name, dead_lettering_on_message_expiration=True)
     send(client, name, ServiceBusMessage("expired", time_to_live=timedelta(seconds=1)), "kept")

@@ -92,9 +92,7 @@ impl Shown {
 
     fn new(entity: &Entity, source: &Source, record: &PlainRecord, failures: u16) -> Self {
         let mut message = Message::from_record(record);
-        let millis = |name| text(record, name)?.parse().ok().filter(|it: &i64| *it > 0);
-        let enqueued =
-            record.timestamp.saturating_add_millis(millis(headers::POSTPONE).unwrap_or(0));
+        let enqueued = enqueued_at(record);
         message.header.durable = true;
         message.header.delivery_count = failures.into();
         message
@@ -106,7 +104,9 @@ impl Shown {
             ids::sequence_number(entity.place(source), record.offset),
         );
         message.annotate("x-opt-enqueued-time", time(enqueued));
-        if let Some(ttl) = millis(headers::TTL).into_iter().chain(entity.policy.ttl_ms).min() {
+        if let Some(ttl) =
+            millis(record, headers::TTL).into_iter().chain(entity.policy.ttl_ms).min()
+        {
             let start = enqueued.as_millis().clamp(0, LAST_MILLIS);
             message.header.ttl = Some(ttl.try_into().unwrap_or(u32::MAX));
             // Clients compute the time to live from these two.
@@ -119,6 +119,15 @@ impl Shown {
         }
         Self(message)
     }
+}
+
+/// Returns the time at which a message was sent, or for which it was scheduled.
+pub(crate) fn enqueued_at(record: &PlainRecord) -> Timestamp {
+    record.timestamp.saturating_add_millis(millis(record, headers::POSTPONE).unwrap_or(0))
+}
+
+fn millis(record: &PlainRecord, name: &str) -> Option<i64> {
+    text(record, name)?.parse().ok().filter(|it: &i64| *it > 0)
 }
 
 fn text<'a>(record: &'a PlainRecord, name: &str) -> Option<&'a str> {

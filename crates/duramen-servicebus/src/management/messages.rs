@@ -12,7 +12,7 @@ use super::{Answer, Call};
 use crate::entity::Entity;
 use crate::error::{Condition, Failure, persist};
 use crate::format::{as_integer, ids, map};
-use crate::shown::Shown;
+use crate::shown::{Shown, enqueued_at};
 use crate::{limits, settle};
 
 fn listed(messages: Vec<Value>) -> Answer {
@@ -131,7 +131,9 @@ impl Call<'_> {
         let count = self.number::<usize>("message-count")?.min(limits::BATCH_MESSAGES_MAX);
         let before = Timestamp::from_millis(self.number("enqueued-time-utc")?);
         let mut deleted = 0;
-        while deleted < count {
+        // These stay leased until the end, so that they do not hide the older messages behind them.
+        let mut spared = Vec::new();
+        while deleted < count && spared.len() < limits::BATCH_MESSAGES_MAX {
             let request = Take {
                 worker: "servicebus-delete".to_owned(),
                 messages_max: count - deleted,
@@ -147,22 +149,23 @@ impl Call<'_> {
             else {
                 break;
             };
-            let receipts = |is_old: bool| -> Vec<_> {
-                received
-                    .taken
-                    .deliveries
-                    .iter()
-                    .filter(|it| (it.record.timestamp <= before) == is_old)
-                    .map(|it| received.receipt(it.id))
-                    .collect()
-            };
-            let (old, new) = (receipts(true), receipts(false));
+            let deliveries = &received.taken.deliveries;
+            let mut old = Vec::new();
+            for delivery in deliveries {
+                if enqueued_at(&delivery.record) <= before {
+                    old.push(received.receipt(delivery.id));
+                } else {
+                    spared.push(received.receipt(delivery.id));
+                }
+            }
             settle::delete(self.client, &self.user, &entity, &old).await?;
             deleted += old.len();
-            if !new.is_empty() {
-                self.settle(&entity, &new, &Outcome::Release).await?;
+            if deliveries.iter().any(|it| it.record.timestamp > before) {
                 break;
             }
+        }
+        if !spared.is_empty() {
+            self.settle(&entity, &spared, &Outcome::Release).await?;
         }
         Ok(Some(map([("message-count", i32::try_from(deleted).unwrap_or(i32::MAX).into())])))
     }
