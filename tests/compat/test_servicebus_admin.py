@@ -317,6 +317,15 @@ def test_dev_creates_the_entities_of_the_emulators_file(tmp_path, capfd):
         started.stop()
 
 
+def test_dev_names_a_misspelt_property_in_the_emulators_file(tmp_path, capfd):
+    queue = {"Name": "q", "Properties": {"RequiresSesion": True, "RequiresSession": False}}
+    file = tmp_path / "Config.json"
+    file.write_text(json.dumps({"UserConfig": {"Namespaces": [{"Name": "dev", "Queues": [queue]}]}}))
+    Cluster(1, "--servicebus-config", str(file)).stop()
+    (warning,) = [line for line in capfd.readouterr().err.splitlines() if "is ignored" in line]
+    assert warning.endswith('the key "RequiresSesion" of q is ignored; did you mean RequiresSession?')
+
+
 def test_queue_with_which_nservicebus_checks_its_permissions_is_missing(admin):
     with pytest.raises(ResourceNotFoundError):
         admin.get_queue("$nservicebus-verification-queue")

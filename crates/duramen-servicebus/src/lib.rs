@@ -41,5 +41,7 @@ mod transaction;
 mod websocket;
 mod work;
 
+pub use entity::properties::Kind as EntityKind;
 pub use language::rule_language;
+pub use rules::format::correlated_fields;
 pub use serve::guest;

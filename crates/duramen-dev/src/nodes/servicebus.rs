@@ -2,17 +2,22 @@
 //!
 //! The file uses the names of the administration API, so it is only rewritten as XML. A node checks it.
 
+mod keys;
+
 use std::path::Path;
 
 use duramen_command::context::Context;
 use duramen_command::error::CliError;
 use duramen_command::http_client::HttpClient;
+use duramen_command::output;
+use duramen_servicebus::EntityKind;
 use http::{Method, StatusCode};
 use jsonc_parser::{ParseOptions, parse_to_serde_value};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use quick_xml::escape::{escape, unescape};
 use serde_json::Value;
 
+use self::keys::IgnoredKeys;
 use super::ClusterPlan;
 use crate::limits;
 
@@ -40,27 +45,31 @@ pub(crate) struct Entities(Vec<Entity>);
 impl Entities {
     pub(crate) fn read(path: &Path) -> Result<Self, CliError> {
         let text = duramen_command::input::file_text(path).map_err(CliError::file("read", path))?;
-        Self::parse(&text).map_err(|error| CliError::Usage(format!("{}: {error}", path.display())))
+        let invalid = |error| CliError::Usage(format!("{}: {error}", path.display()));
+        let namespace = parse_namespace(&text).map_err(invalid)?;
+        let mut ignored = IgnoredKeys::default();
+        let entities = Self::of(&namespace, &mut ignored);
+        // Released versions accept such a file, so this is no error.
+        for problem in ignored.0 {
+            output::note(&format!("warning: {}: {problem}", path.display()));
+        }
+        entities.map_err(invalid)
     }
 
-    fn parse(text: &str) -> Result<Self, String> {
-        // The emulator's own file has comments.
-        let text = text.trim_start_matches('\u{feff}');
-        let file: Value =
-            parse_to_serde_value(text, &ParseOptions::default()).map_err(|it| it.to_string())?;
-        let Some([namespace]) = file["UserConfig"]["Namespaces"].as_array().map(Vec::as_slice)
-        else {
-            return Err("UserConfig.Namespaces must have one namespace".to_owned());
-        };
+    fn of(namespace: &Value, ignored: &mut IgnoredKeys) -> Result<Self, String> {
+        ignored.check_namespace(namespace);
         let mut all = Self::default();
         for (name, queue) in named(namespace, "Queues")? {
+            ignored.check_entity(name, queue, EntityKind::Queue);
             all.0.push(Entity::new(name, "Queue", &elements(&queue["Properties"])));
         }
         for (parent, topic) in named(namespace, "Topics")? {
+            ignored.check_entity(parent, topic, EntityKind::Topic);
             all.0.push(Entity::new(parent, "Topic", &elements(&topic["Properties"])));
             for (name, subscription) in named(topic, "Subscriptions")? {
                 let (path, rules) =
                     (format!("{parent}/Subscriptions/{name}"), named(subscription, "Rules")?);
+                ignored.check_entity(&path, subscription, EntityKind::Subscription);
                 // The first rule replaces `$Default`, which would accept all messages.
                 let first = rules
                     .first()
@@ -69,6 +78,7 @@ impl Entities {
                 let mut entity = Entity::new(&path, "Subscription", &content.concat());
                 for (name, it) in rules {
                     let path = format!("{path}/Rules/{name}");
+                    ignored.check_rule(&path, it);
                     entity.rules.push(Entity::new(&path, "Rule", &rule(name, it)));
                 }
                 all.0.push(entity);
@@ -123,6 +133,17 @@ impl Entities {
             }
         }
         Ok(())
+    }
+}
+
+fn parse_namespace(text: &str) -> Result<Value, String> {
+    // The emulator's own file has comments.
+    let text = text.trim_start_matches('\u{feff}');
+    let file: Value =
+        parse_to_serde_value(text, &ParseOptions::default()).map_err(|it| it.to_string())?;
+    match file["UserConfig"]["Namespaces"].as_array().map(Vec::as_slice) {
+        Some([namespace]) => Ok(namespace.clone()),
+        _ => Err("UserConfig.Namespaces must have one namespace".to_owned()),
     }
 }
 

@@ -32,14 +32,24 @@ pub(crate) const NO_TIME: &str = "1970-01-01T00:00:00Z";
 const NEVER: &str = "P10675199DT2H48M5.4775807S";
 const CENTURY_MS: i64 = 100 * 365 * 86_400_000;
 
+/// The kind of an entity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub enum Kind {
+    /// A queue.
     Queue,
+    /// A topic.
     Topic,
+    /// A subscription of a topic.
     Subscription,
 }
 
 impl Kind {
+    /// Returns the names of the properties that a request can set.
+    #[must_use]
+    pub fn property_names(self) -> Vec<&'static str> {
+        self.rows().filter(|it| it.1 != Type::Output).map(|it| it.0).collect()
+    }
+
     pub(crate) fn element(self) -> String {
         format!("{self:?}Description")
     }

@@ -18,6 +18,12 @@ pub(crate) const CORRELATED: [(&str, &str); 8] = [
     ("ContentType", "content-type"),
 ];
 
+/// Returns the names in XML of the system properties that a correlation filter can compare.
+#[must_use]
+pub fn correlated_fields() -> [&'static str; 8] {
+    CORRELATED.map(|(name, _)| name)
+}
+
 /// Named values, each with its type in XML Schema and its text.
 pub(crate) type Constants = BTreeMap<String, (String, String)>;
 
