@@ -75,6 +75,14 @@ def test_import_names_what_it_refuses_and_changes_nothing(api):
     assert call(api, "GET", "vhosts/refused") == 404
 
 
+def test_import_of_a_form_says_how_to_send_the_file(api):
+    form = '--edge\r\nContent-Disposition: form-data; name="file"\r\n\r\n{}\r\n--edge--\r\n'
+    for body, reason in [(form, "--data-binary"), ("---\nqueues: []\n", "invalid JSON")]:
+        response = api.open("POST", "/api/definitions", body)
+        assert response.status == 400
+        assert reason in json.load(response)["reason"]
+
+
 def test_lists_are_filtered_and_sorted(cluster, api):
     call(api, "PUT", "vhosts/lists")
     channel = sender(addresses(cluster)[0], "lists")

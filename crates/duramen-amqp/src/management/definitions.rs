@@ -113,6 +113,11 @@ impl Call {
 
     async fn import(&self, host: Option<&str>) -> Answer {
         self.request.session.authorize(Operation::Alter, Resource::Cluster)?;
+        if is_form(&self.request.body) {
+            let feature =
+                "forms: send the file as the request body, as with curl --data-binary @FILE";
+            return Err(Failure::unsupported(feature));
+        }
         // A decoded file can exceed the memory for clients, which counts only its text.
         let is_large = self.request.body.len() > limits::METHOD_BYTES_MAX;
         let _turn = if is_large { Some(self.node.large_import.lock().await) } else { None };
@@ -219,6 +224,12 @@ impl Call {
             }
         }
     }
+}
+
+/// A multipart body begins with its boundary and the headers of its first part.
+fn is_form(body: &[u8]) -> bool {
+    let start = String::from_utf8_lossy(&body[..body.len().min(256)]).to_ascii_lowercase();
+    start.starts_with("--") && start.contains("\r\ncontent-")
 }
 
 impl Kind {
