@@ -2,6 +2,7 @@
 
 mod ahead;
 mod disk;
+mod locate;
 mod rack;
 mod tiered;
 mod timestamp;
@@ -18,9 +19,7 @@ use duramen_net::{Account, Charge};
 use duramen_node::OpenReplica;
 use duramen_raft::{Checksums, FetchedBatches, Progress, RaftGroup};
 use duramen_record::split_batches;
-use duramen_types::{
-    ErrorKind, MetadataIndex, Offset, PartitionId, Term, Timestamp, TopicId, TopicPartition,
-};
+use duramen_types::{ErrorKind, MetadataIndex, Offset, PartitionId, Term, TopicId, TopicPartition};
 use futures::FutureExt as _;
 use futures::future::OptionFuture;
 use tokio::time::Instant;
@@ -29,6 +28,7 @@ pub(super) use self::ahead::ReadsAhead;
 pub(crate) use self::ahead::ReplicaReads;
 use self::ahead::Wanted;
 pub(super) use self::disk::DiskReads;
+pub use self::locate::ListedOffset;
 use self::rack::Role;
 pub use self::visibility::{Isolation, PrivateBatches};
 use super::Log;
@@ -37,7 +37,7 @@ use crate::access::serving_node::{ResolvedPartition, ServingNode};
 use crate::cold::Cold;
 use crate::compute::ComputeSlots;
 use crate::error::BrokerError;
-use crate::forward::values::{Fetched, Position, Stability};
+use crate::forward::values::{Fetched, Stability};
 use crate::{limits, metrics};
 
 /// The partition to read.
@@ -111,23 +111,6 @@ impl Fetched {
         self.batches = vec![entry.slice(begin..)];
         Ok((self, None))
     }
-}
-
-/// The offset of a position.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ListedOffset {
-    /// The offset.
-    pub offset: Offset,
-    /// The first retained offset.
-    pub log_start_offset: Offset,
-    /// The offset after the last record that the reader may see.
-    pub high_watermark: Offset,
-    /// The leader's term.
-    pub leader_epoch: Term,
-    /// Compaction may have removed records before this offset.
-    pub compacted_offset: Offset,
-    /// The timestamp of the record, if it was found by its timestamp.
-    pub timestamp: Option<Timestamp>,
 }
 
 /// A partition that a caller may read, at its leader or at a follower in the caller's rack.
@@ -324,45 +307,6 @@ impl Reader {
         self.topic_id
     }
 
-    /// Returns the current offset of a position.
-    ///
-    /// # Errors
-    /// Returns a [`BrokerError`] if this node is no longer the leader, or if the log cannot be
-    /// read.
-    #[boxed]
-    pub async fn locate(&self, position: Position) -> Result<ListedOffset, BrokerError> {
-        self.lease()?;
-        let progress = self.progress();
-        let (end, mut timestamp) = (self.end(&progress), None);
-        let offset = match position {
-            Position::Offset(offset) => offset,
-            Position::First => progress.log_start_offset,
-            Position::Last(count) => end.saturating_sub(count).max(progress.log_start_offset),
-            Position::Timestamp(_) | Position::TimestampFrom(..) | Position::LatestTimestamp => {
-                let found = match position {
-                    Position::Timestamp(time) => self.find(time, progress).await?,
-                    Position::TimestampFrom(from, time) => {
-                        let log_start_offset = progress.log_start_offset.max(from);
-                        self.find(time, Progress { log_start_offset, ..progress }).await?
-                    }
-                    _ => self.find_latest(progress).await?,
-                };
-                let found =
-                    found.filter(|(offset, _)| *offset < end || end == progress.high_watermark);
-                timestamp = found.map(|(_, time)| time);
-                found.map_or(end, |(offset, _)| offset)
-            }
-        };
-        Ok(ListedOffset {
-            offset,
-            log_start_offset: progress.log_start_offset,
-            high_watermark: end,
-            leader_epoch: self.term,
-            compacted_offset: self.group().compacted_offset(),
-            timestamp,
-        })
-    }
-
     /// Reads batches from an offset. Waits for records if there are none yet, and for memory if the
     /// client has consumed too little of earlier responses.
     ///
@@ -504,6 +448,7 @@ impl Reader {
 #[cfg(test)]
 mod tests {
     use duramen_record::stamp;
+    use duramen_types::Timestamp;
 
     use super::*;
     use crate::PlainRecord;
