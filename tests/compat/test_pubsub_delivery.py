@@ -1,11 +1,13 @@
 """Checks Pub/Sub's series of a key, exactly-once delivery, seeks, detaching, compression and IAM calls."""
 
+import json
 import queue
 import time
 from datetime import UTC, datetime, timedelta
 
 import grpc
 import pytest
+from conftest import Cluster
 from google.api_core.exceptions import Aborted, FailedPrecondition, InvalidArgument
 from google.cloud.pubsub_v1.types import PublishRequest
 from secured import PATIENCE, wait_for
@@ -140,6 +142,27 @@ def test_seek_replays_nothing_from_before_the_subscription(cluster, name, api):
     (own,) = api.pull(1)
     api.subscriber.seek({"subscription": api.subscription, "time": own.message.publish_time})
     assert bodies(api.ready()) == [b"own"]
+
+
+def test_seek_to_a_recent_time_does_not_need_the_tier(request, tmp_path):
+    tier = tmp_path / "tier"
+    tier.mkdir()
+    cluster = Cluster(1, "--tier", str(tier), "--tier-interval=300ms")
+    request.addfinalizer(cluster.stop)
+    api = Api(cluster.nodes[1]["pubsub"], "tiered")
+    api.create(retain_acked_messages=True)
+    run(cluster, "topic alter tiered -c remote.storage.enable=true -c local.retention.ms=1 -c segment.ms=1000")
+    api.publish(b"cold")
+    stored = time.time()
+    api.ack(api.pull(1))
+    wait_for(lambda: [it["local_start_offset"] for it in json.loads(run(cluster, "topic describe tiered --json"))["tier"]["partitions"]] == [1])
+    tier.rename(tmp_path / "gone")
+    tier.touch()
+    wait_for(lambda: time.time() > stored + 6)
+    api.publish(b"recent")
+    (recent,) = api.pull(1)
+    api.subscriber.seek({"subscription": api.subscription, "time": recent.message.publish_time}, retry=None)
+    assert bodies(api.ready()) == [b"recent"]
 
 
 def test_seek_keeps_a_later_message_with_an_old_timestamp(cluster, name, api):

@@ -10,6 +10,7 @@ mod tier;
 use std::time::Duration;
 
 pub use duramen_node::limits::*;
+pub use duramen_raft::limits::CLOCK_TOLERANCE;
 
 pub use self::background::*;
 pub use self::fetch::*;

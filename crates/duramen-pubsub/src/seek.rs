@@ -1,6 +1,9 @@
 //! Seeks to a time or a snapshot.
 
+use std::time::Duration;
+
 use duramen_broker::Source;
+use duramen_broker::limits::CLOCK_TOLERANCE;
 use duramen_metadata::{Queue, Topic};
 use duramen_queue::Start;
 use duramen_types::label::is_set;
@@ -44,7 +47,10 @@ async fn seek_time(call: &Call, queue: &Queue, time: Timestamp) -> Result<(), Ca
         return Ok(queues.skip_messages(session, name, time).await?);
     }
     let mut starts = queues.find_since(session, name, time).await?;
-    if let Some(created) = created {
+    // A later start cannot be before the subscription, whose first messages may be in the tier.
+    let is_near =
+        |created: &Timestamp| Duration::from_millis(time.millis_since(*created)) < CLOCK_TOLERANCE;
+    if let Some(created) = created.filter(is_near) {
         for (partition, first) in first_offsets(call, name, created).await? {
             starts.entry(partition).and_modify(|start| *start = first.max(*start));
         }
