@@ -5,6 +5,7 @@ import json
 import os
 import signal
 import subprocess
+import time
 import uuid
 from datetime import UTC, datetime, timedelta
 
@@ -184,17 +185,44 @@ def test_scheduled_message_waits_and_can_be_cancelled(client, name, subscription
         assert [(it.sequence_number, it.state) for it in peek(receiver)] == [(kept, ServiceBusMessageState.SCHEDULED)]
 
 
-def test_batch_deletion_spares_a_scheduled_message_that_became_due_later(client, receiver, name):
-    with client.get_queue_sender(name) as sender:
-        scheduled = ServiceBusMessage("scheduled", scheduled_enqueue_time_utc=datetime.now(UTC) + timedelta(seconds=4))
-        sender.send_messages([scheduled, ServiceBusMessage("old"), ServiceBusMessage("old")])
-    sent = peek(receiver, 3)[2].enqueued_time_utc
-    wait_for(lambda: peek(receiver)[0].state == ServiceBusMessageState.ACTIVE)
-    # Python's client has no method for this request of .NET's.
-    request = {"message-count": 2, "enqueued-time-utc": {"TYPE": "TIMESTAMP", "VALUE": round(sent.timestamp() * 1000)}}
-    answer = receiver._mgmt_request_response_with_retry(b"com.microsoft:batch-delete-messages", request, lambda _, message, *rest, **more: message.value)
-    assert (answer[b"message-count"], texts(peek(receiver))) == (2, ["scheduled"])
-    assert [(str(it), it.delivery_count) for it in receive(receiver)] == [("scheduled", 0)]
+def delete_batch(receiver, count, before):
+    """Sends .NET's request, for which Python's client has no method. Returns the status and the number deleted."""
+
+    def read(status, message, *rest, **options):
+        return status, (message.value or {}).get(b"message-count")
+
+    request = {"message-count": count, "enqueued-time-utc": {"TYPE": "TIMESTAMP", "VALUE": round(before.timestamp() * 1000)}}
+    return receiver._mgmt_request_response_with_retry(b"com.microsoft:batch-delete-messages", request, read)
+
+
+def send_old_behind_due(cluster, name, due):
+    """Sends messages that are scheduled for 1 s later, and then two plain ones. Returns a time between both kinds."""
+    sent = datetime.now(UTC) - HOUR
+    produce = [PROGRAM, "produce", name, "--timestamp-field", "at", "--servers", cluster.grpc]
+    line = json.dumps({"at": sent.isoformat()}) + "\n"
+    subprocess.run([*produce, "--header", "duramen-postpone=1000"], input=line * due, text=True, check=True)
+    subprocess.run(produce, input=line * 2, text=True, check=True)
+    stored = time.time()
+    wait_for(lambda: time.time() > stored + 2)
+    return sent + timedelta(milliseconds=500)
+
+
+def test_batch_deletion_spares_the_messages_that_became_due_later(cluster, client, admin, name):
+    admin.create_queue(name, lock_duration=timedelta(seconds=1), max_delivery_count=1)
+    before = send_old_behind_due(cluster, name, 4000)
+    with client.get_queue_receiver(name) as receiver:
+        assert [delete_batch(receiver, 1, before) for _ in range(3)] == [(200, 1), (200, 1), (200, 0)]
+        assert [it.delivery_count for it in receiver.peek_messages(1)] == [0]
+    counts = admin.get_queue_runtime_properties(name)
+    assert (counts.active_message_count, counts.dead_letter_message_count) == (4000, 0)
+
+
+def test_batch_deletion_fails_if_too_many_later_messages_come_first(cluster, client, admin, name):
+    admin.create_queue(name)
+    before = send_old_behind_due(cluster, name, 4600)
+    with client.get_queue_receiver(name) as receiver:
+        assert delete_batch(receiver, 500, before) == (403, None)
+        assert len(receive(receiver)) == 1
 
 
 def test_expired_message_becomes_a_dead_letter(client, admin, name):

@@ -148,6 +148,10 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(25);
 /// The pause before such a repetition.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
+/// How long a batch deletion leases messages. It outlasts the search, its last round and the release,
+/// each of which may use up the patience.
+pub(crate) const PURGE_LEASE: Duration = PATIENCE.saturating_mul(4);
+
 /// How long the counts of an entity wait for its dead letters to arrive.
 pub(crate) const COPY_WAIT: Duration = Duration::from_secs(1);
 

@@ -2,6 +2,7 @@
 
 mod locks;
 mod messages;
+mod purge;
 mod request;
 mod schedule;
 

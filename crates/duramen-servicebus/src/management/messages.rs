@@ -1,10 +1,8 @@
-//! The requests that show, lease or delete messages without a receiver's credit.
-
-use std::time::Duration;
+//! The requests that show or lease messages without a receiver's credit.
 
 use duramen_broker::{MessageId, PeekRequest};
-use duramen_queue::{Outcome, Status, Take};
-use duramen_types::{Offset, Timestamp};
+use duramen_queue::Status;
+use duramen_types::Offset;
 use serde_amqp::Value;
 use tokio::time::Instant;
 
@@ -12,7 +10,7 @@ use super::{Answer, Call};
 use crate::entity::Entity;
 use crate::error::{Condition, Failure, persist};
 use crate::format::{as_integer, ids, map};
-use crate::shown::{Shown, enqueued_at};
+use crate::shown::Shown;
 use crate::{limits, settle};
 
 fn listed(messages: Vec<Value>) -> Answer {
@@ -119,54 +117,5 @@ impl Call<'_> {
             work = self.client.node.pay_slices(&self.user, work).await;
         }
         listed(messages)
-    }
-
-    /// Deletes the oldest messages that a receiver could get.
-    pub(super) async fn delete_batch(&self) -> Answer {
-        let entity = self.entity().await?;
-        if entity.policy.has_sessions {
-            return Err(Condition::NotImplemented
-                .because("messages of sessions cannot be deleted in batches"));
-        }
-        let count = self.number::<usize>("message-count")?.min(limits::BATCH_MESSAGES_MAX);
-        let before = Timestamp::from_millis(self.number("enqueued-time-utc")?);
-        let mut deleted = 0;
-        // These stay leased until the end, so that they do not hide the older messages behind them.
-        let mut spared = Vec::new();
-        while deleted < count && spared.len() < limits::BATCH_MESSAGES_MAX {
-            let request = Take {
-                worker: "servicebus-delete".to_owned(),
-                messages_max: count - deleted,
-                bytes_max: limits::CALL_BYTES,
-                wait: Duration::ZERO,
-                lease: None,
-            }
-            .into();
-            let Some(received) = persist(|| {
-                self.queues().receive(&self.user, entity.name(), &request, &self.client.responses)
-            })
-            .await?
-            else {
-                break;
-            };
-            let deliveries = &received.taken.deliveries;
-            let mut old = Vec::new();
-            for delivery in deliveries {
-                if enqueued_at(&delivery.record) <= before {
-                    old.push(received.receipt(delivery.id));
-                } else {
-                    spared.push(received.receipt(delivery.id));
-                }
-            }
-            settle::delete(self.client, &self.user, &entity, &old).await?;
-            deleted += old.len();
-            if deliveries.iter().any(|it| it.record.timestamp > before) {
-                break;
-            }
-        }
-        if !spared.is_empty() {
-            self.settle(&entity, &spared, &Outcome::Release).await?;
-        }
-        Ok(Some(map([("message-count", i32::try_from(deleted).unwrap_or(i32::MAX).into())])))
     }
 }
