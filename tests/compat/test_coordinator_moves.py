@@ -1,49 +1,78 @@
-"""Moves the coordinator of a group just before librdkafka asks it for the committed offsets."""
+"""Moves the coordinator of a group after librdkafka has found it."""
 
 import contextlib
+import functools
+from concurrent.futures import ThreadPoolExecutor
 
 import confluent_kafka as ck
 import pytest
 from confluent_kafka.admin import AdminClient
-from secured import PATIENCE, Servers, wait_for
+from old_data.full_state import kafka
+from old_data.nodes import Nodes
+from old_data.tiered_state import TIER
+from secured import PATIENCE, PROGRAM, Servers, wait_for
+from test_old_data import unpack
 
 SHARDS = 16
+
+
+def create_topic(run, settings):
+    run("cluster balance --pause")
+    run("topic create polled --partitions 2 --replicas 3")
+    producer = ck.Producer(settings)
+    for number in range(6):
+        producer.produce("polled", str(number), partition=number % 2)
+    assert producer.flush(PATIENCE) == 0
 
 
 @pytest.fixture(scope="module")
 def servers(tmp_path_factory):
     with Servers(tmp_path_factory.mktemp("moves"), 3) as servers:
-        servers.start(servers.ids, "off")
-        servers.run("cluster balance --pause", "")
-        servers.run("topic create orders --partitions 2 --replicas 3", "")
-        producer = ck.Producer(servers.kafka())
-        for number in range(6):
-            producer.produce("orders", str(number), partition=number % 2)
-        assert producer.flush(PATIENCE) == 0
+        servers.start_secured()
+        create_topic(servers.run, servers.kafka("admin"))
         yield servers
 
 
-def move_coordinator(servers, group):
-    admin = AdminClient(servers.kafka())
+@pytest.fixture(scope="module")
+def newest(servers):
+    """Returns a function that runs a command, and the settings of a client."""
+    return servers.run, servers.kafka("admin")
+
+
+@pytest.fixture(scope="module")
+def level_13(tmp_path_factory):
+    home = tmp_path_factory.mktemp("old-moves")
+    unpack("9ec187b5", home)
+    with Nodes(PROGRAM, home) as nodes:
+        nodes.start(options=TIER)
+        create_topic(nodes.run, kafka(nodes))
+        yield nodes.run, kafka(nodes)
+
+
+def move_coordinator(run, settings, group):
+    admin = AdminClient(settings)
     old = admin.describe_consumer_groups([group])[group].result().coordinator.id
     for shard in range(SHARDS):
-        servers.run(f"topic lead __duramen_groups --partition {shard} --to {old % 3 + 1}", "")
+        run(f"topic lead __duramen_groups --partition {shard} --to {old % 3 + 1}")
 
 
+@pytest.mark.parametrize("cluster", ["newest", "level_13"])
 @pytest.mark.parametrize("way", ["subscribe", "assign", "incremental_assign"])
-def test_consumer_starts_at_its_offsets_after_the_coordinator_has_moved(servers, way):
+def test_consumer_starts_at_its_offsets_after_the_coordinator_has_moved(request, cluster, way):
+    run, client = request.getfixturevalue(cluster)
+    move = functools.partial(move_coordinator, run, client, way)
     # A heartbeat would find the new coordinator too early.
     settings = {"group.id": way, "heartbeat.interval.ms": 30_000, "auto.offset.reset": "earliest"}
-    with contextlib.closing(ck.Consumer({**servers.kafka(), **settings})) as consumer:
-        consumer.commit(offsets=[ck.TopicPartition("orders", it, 2) for it in range(2)], asynchronous=False)
-        partitions = [ck.TopicPartition("orders", it) for it in range(2)]
+    with contextlib.closing(ck.Consumer({**client, **settings})) as consumer:
+        consumer.commit(offsets=[ck.TopicPartition("polled", it, 2) for it in range(2)], asynchronous=False)
+        partitions = [ck.TopicPartition("polled", it) for it in range(2)]
         if way == "subscribe":
-            consumer.subscribe(["orders"], on_assign=lambda *_: move_coordinator(servers, way))
+            consumer.subscribe(["polled"], on_assign=lambda *_: move())
         elif way == "assign":
-            move_coordinator(servers, way)
+            move()
             consumer.assign(partitions)
         else:
-            move_coordinator(servers, way)
+            move()
             for partition in partitions:
                 consumer.incremental_assign([partition])
         values, errors = [], []
@@ -55,3 +84,59 @@ def test_consumer_starts_at_its_offsets_after_the_coordinator_has_moved(servers,
 
         wait_for(has_read_both, errors)
         assert sorted(values) == [b"4", b"5"]
+
+
+def set_offset(admin, group, offset):
+    """Returns the code of the partition's error, if it has one."""
+    offsets = ck.ConsumerGroupTopicPartitions(group, [ck.TopicPartition("polled", 0, offset)])
+    [partition] = admin.alter_consumer_group_offsets([offsets])[group].result().topic_partitions
+    return partition.error and partition.error.code()
+
+
+def offsets(admin, group):
+    listed = admin.list_consumer_group_offsets([ck.ConsumerGroupTopicPartitions(group)])[group].result()
+    return [it.offset for it in listed.topic_partitions]
+
+
+def test_admin_client_keeps_working_after_the_coordinator_has_moved(servers):
+    admin = AdminClient(servers.kafka("admin"))
+    assert set_offset(admin, "watched", 1) is None
+    move_coordinator(servers.run, servers.kafka("admin"), "watched")
+    assert offsets(admin, "watched") == [1]
+    assert set_offset(admin, "watched", 2) is None
+    assert offsets(AdminClient(servers.kafka("admin")), "watched") == [2]
+    assert admin.describe_consumer_groups(["watched"])["watched"].result().state == ck.ConsumerGroupState.EMPTY
+    admin.delete_consumer_groups(["watched"])["watched"].result()
+    assert offsets(admin, "watched") == []
+
+
+def test_new_coordinator_applies_the_permissions_of_the_admin_client(servers):
+    servers.create_user("monitor")
+    servers.json("acl add --for monitor --allow describe --topic polled")
+    assert set_offset(AdminClient(servers.kafka("admin")), "monitor", 1) is None
+    monitor = AdminClient(servers.kafka("monitor"))
+    assert offsets(monitor, "monitor") == [1]
+    move_coordinator(servers.run, servers.kafka("admin"), "monitor")
+    assert set_offset(monitor, "monitor", 2) == ck.KafkaError.TOPIC_AUTHORIZATION_FAILED
+    with pytest.raises(ck.KafkaException, match="GROUP_AUTHORIZATION_FAILED"):
+        monitor.delete_consumer_groups(["monitor"])["monitor"].result()
+    assert offsets(monitor, "monitor") == [1]
+
+
+def test_admin_client_does_not_notice_the_elections(servers):
+    admin = AdminClient(servers.kafka("admin"))
+    assert set_offset(admin, "busy", 1) is None
+    with ThreadPoolExecutor(1) as thread:
+        moves = [thread.submit(move_coordinator, servers.run, servers.kafka("admin"), "busy") for _ in range(3)]
+        while not moves[-1].done():
+            assert offsets(admin, "busy") == [1]
+    assert [it.exception() for it in moves] == [None] * 3
+
+
+def test_admin_client_survives_a_move_below_level_14(level_13):
+    run, settings = level_13
+    admin = AdminClient(settings)
+    assert set_offset(admin, "watched", 1) is None
+    move_coordinator(run, settings, "watched")
+    with pytest.raises(ck.KafkaException, match="COORDINATOR_LOAD_IN_PROGRESS"):
+        offsets(admin, "watched")

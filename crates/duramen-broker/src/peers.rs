@@ -17,12 +17,19 @@ pub struct Peers {
     gate: Arc<Gate>,
     relay: OnceLock<Arc<dyn Relay>>,
     grpc: OnceLock<Weak<dyn Relay>>,
+    kafka: OnceLock<Weak<dyn Relay>>,
     amqp: OnceLock<Weak<dyn AmqpListener>>,
 }
 
 impl Peers {
     pub(crate) const fn new(gate: Arc<Gate>) -> Self {
-        Self { gate, relay: OnceLock::new(), grpc: OnceLock::new(), amqp: OnceLock::new() }
+        Self {
+            gate,
+            relay: OnceLock::new(),
+            grpc: OnceLock::new(),
+            kafka: OnceLock::new(),
+            amqp: OnceLock::new(),
+        }
     }
 
     /// Returns the id of this node.

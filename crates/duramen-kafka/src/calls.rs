@@ -10,6 +10,7 @@ mod fetch;
 mod groups;
 mod members;
 mod metadata;
+mod offset_fetch;
 mod offsets;
 mod produce;
 mod quotas;
@@ -68,7 +69,7 @@ pub(crate) fn answer<'a>(
         Api::ListOffsets => call!(offsets::list_offsets),
         Api::Metadata => call!(metadata::metadata, ?),
         Api::OffsetCommit => call!(groups::offset_commit),
-        Api::OffsetFetch => call!(groups::offset_fetch),
+        Api::OffsetFetch => call!(offset_fetch::offset_fetch),
         Api::FindCoordinator if context.broker.is_cut_off() => ready(Err(Rejected::CutOff)).boxed(),
         Api::FindCoordinator => call!(members::find_coordinator),
         Api::JoinGroup => call!(members::join_group),
@@ -233,7 +234,7 @@ mod tests {
             members::join_group(&context, &header, join).await.error_code,
             members::sync_group(&context, &header, sync).await.error_code,
             members::heartbeat(&context, &header, heartbeat).await.error_code,
-            groups::offset_fetch(&context, &header, fetch).await.error_code,
+            offset_fetch::offset_fetch(&context, &header, fetch).await.error_code,
         ];
         assert_eq!(codes, [code::NOT_COORDINATOR; 4]);
         // Java producers would look for a transaction coordinator after the other codes.

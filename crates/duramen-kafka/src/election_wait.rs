@@ -1,4 +1,4 @@
-//! Decides how long `FindCoordinator` waits for the election of a coordinator.
+//! Decides how long a request waits for the election of a coordinator.
 //!
 //! librdkafka's `send_offsets_to_transaction` asks three times within 0.3 s. If it finds no
 //! coordinator, it hangs beyond its timeout, so an election must not show as an error.

@@ -5,6 +5,7 @@
 //! - `serve` accepts connections, `frames` reads requests, and `connection` answers them in order.
 //! - `login` authenticates a connection with SASL, and `throttle` applies quotas.
 //! - `calls` has a function for each API. `faults` injects faults for tests of clients.
+//! - `relay` passes calls about a group to its coordinator.
 //! - `share` keeps the members and sessions of share groups, which are queues.
 //! - `source` is a client that reads from a Kafka cluster for imports.
 
@@ -34,6 +35,7 @@ mod limits;
 mod login;
 mod messages;
 mod pattern;
+mod relay;
 mod serve;
 mod settings;
 mod share;

@@ -121,14 +121,14 @@ pub(crate) const MEMORY_RETRY: Duration = Duration::from_millis(10);
 /// connection sends no other responses.
 pub(crate) const ROOM_WAIT: Duration = Duration::from_secs(5);
 
-/// How long `FindCoordinator` waits for a shard without a leader: a few elections.
+/// How long a request waits for a shard without a leader: a few elections.
 pub(crate) const ELECTION_WAIT: Duration = Duration::from_secs(3);
 
 /// After such a wait has failed, the connection does not wait again for this long. Clients keep
 /// asking, which would block their requests for healthy partitions.
 pub(crate) const ELECTION_WAIT_REST: Duration = Duration::from_secs(60);
 
-/// Interval at which a waiting `FindCoordinator` looks for the leader.
+/// Interval at which a waiting request looks for the leader.
 pub(crate) const ELECTION_RETRY: Duration = Duration::from_millis(50);
 
 /// How long a stopping node waits for pending produce requests.

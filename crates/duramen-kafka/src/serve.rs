@@ -1,11 +1,11 @@
 //! Accepts the connections of Kafka clients.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use duramen_broker::Broker;
 use duramen_env::{Boxed, Connection, Env, Listener};
-use duramen_net::{Account, Admitted, Incoming, LogLimit, Remote};
+use duramen_net::{Account, Admitted, Incoming, LogLimit, Remote, Side};
 use futures::future::{FutureExt as _, select};
 use tokio::sync::{Semaphore, watch};
 
@@ -16,6 +16,7 @@ use crate::error::Rejected;
 use crate::fetch_session::SessionSlot;
 use crate::frames::FrameError;
 use crate::limits;
+use crate::relay::Relayed;
 
 /// Serves Kafka clients on a listener. Returns when the node has stopped or `shutdown` has completed,
 /// and all connections have ended.
@@ -32,27 +33,30 @@ pub fn serve<'a>(
         let share = Arc::default();
         let warnings = Arc::<LogLimit>::default();
         let session_room = Arc::new(Semaphore::new(limits::FETCH_SESSIONS_PARTITIONS_MAX));
+        let new_context = |number: u64, side: Side, address: IpAddr| Context {
+            env: env.clone(),
+            broker: Arc::clone(&broker),
+            options: options.clone(),
+            share: Arc::clone(&share),
+            election_wait: Arc::default(),
+            is_librdkafka: Arc::default(),
+            fetch_session: Arc::new(SessionSlot::new(Arc::clone(&session_room), number)),
+            connection: number,
+            side,
+            host: address.to_string().into(),
+            account: Account::open(broker.client_memory()),
+            remote: Arc::new(Remote::plaintext(address)),
+            session: broker.gate().anonymous(address).self_metered(),
+        };
+        // No connection gets this number, and the relayed calls use no address.
+        let _relayed =
+            Relayed::start(new_context(u64::MAX, Side::Internal, Ipv4Addr::UNSPECIFIED.into()));
         // A hanging disk can delay the exit, and clients stay with a node until it closes.
         let mut shutdown: Boxed<'_> = Box::pin(select(shutdown, broker.stopping()).map(drop));
         for number in 0..u64::MAX {
             let Some(admitted) = incoming.next(&mut shutdown).await else { break };
             let Admitted { connection, peer, side, stopping, .. } = admitted;
-            let context = Context {
-                env: env.clone(),
-                broker: Arc::clone(&broker),
-                options: options.clone(),
-                share: Arc::clone(&share),
-                election_wait: Arc::default(),
-                is_librdkafka: Arc::default(),
-                fetch_session: Arc::new(SessionSlot::new(Arc::clone(&session_room), number)),
-                connection: number,
-                side,
-                host: peer.ip().to_string().into(),
-                account: Account::open(broker.client_memory()),
-                remote: Arc::new(Remote::plaintext(peer.ip())),
-                session: broker.gate().anonymous(peer.ip()).self_metered(),
-            };
-
+            let context = new_context(number, side, peer.ip());
             let warnings = Arc::clone(&warnings);
             env.tasks.connection("kafka-connection", async move {
                 if let Err(error) =

@@ -51,6 +51,9 @@ impl Dispatch {
             PeerCall::Grpc(origin, question) => {
                 features.peers.answer_grpc(Caller::from(*origin), question).await
             }
+            PeerCall::Kafka(origin, question) => {
+                features.peers.answer_kafka(Caller::from(*origin), question).await
+            }
             PeerCall::Amqp(origin, question) => {
                 Ok(features.peers.answer_amqp(Caller::from(*origin), &question))
             }

@@ -57,6 +57,8 @@ pub(crate) enum PeerCall {
     Rates(Vec<String>),
     /// Like `Relay`, for the AMQP listener. Needs feature level 14.
     Amqp(Box<Origin>, Bytes),
+    /// Like `Relay`, for the Kafka listener. Needs feature level 14.
+    Kafka(Box<Origin>, Bytes),
 }
 
 /// A call for a queue in memory. The calling node has authorized it.
@@ -382,6 +384,8 @@ mod tests {
     fn relayed_questions_have_fixed_bytes() {
         let call = PeerCall::Relay(Box::new(crate::Caller::default().origin()), "x".into());
         assert!(matches!(encode(&call)[..], [6, .., 1, b'x']));
+        let call = PeerCall::Kafka(Box::new(crate::Caller::default().origin()), "x".into());
+        assert!(matches!(encode(&call)[..], [16, .., 1, b'x']));
         check::<Answer>(&[11, 1, b'x'], "Relayed");
     }
 

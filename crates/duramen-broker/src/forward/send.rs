@@ -183,6 +183,7 @@ pub(crate) async fn send(
         | PeerCall::Tier(_)
         | PeerCall::Rates(_)
         | PeerCall::Amqp(..)
+        | PeerCall::Kafka(..)
         | PeerCall::CleanOffset(..) => Duration::ZERO,
     };
     match forward(local, node, format::encode(&call), wait).await {

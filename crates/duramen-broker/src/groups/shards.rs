@@ -2,20 +2,33 @@
 
 use std::sync::Arc;
 
+use duramen_boxed::boxed;
 use duramen_metadata::{
     GROUPS_TOPIC, Outcome as Made, PlanError, Refusal as MetadataRefusal, plan_create_groups_topic,
 };
 use duramen_node::wait_formed;
 use duramen_types::TopicId;
-use duramen_types::{PartitionId, TopicPartition};
+use duramen_types::{NodeId, PartitionId, TopicPartition};
 
 use super::Groups;
 use super::shard::Shard;
 use crate::access::serving_node::ServingNode;
+use crate::access::session::Session;
 use crate::error::{BrokerError, refused};
 use crate::topics::internal::check_founders;
 
 impl Groups {
+    /// Returns the coordinator of a group if it is known, and is another node. This needs no
+    /// permission, because that node authorizes the calls that it gets.
+    #[boxed]
+    pub async fn other_coordinator(&self, session: &Session, group: &str) -> Option<NodeId> {
+        let local = self.gate.admit_user(session).ok()?;
+        // The search would create the shards.
+        shard_of(local, group).ok()?;
+        let node = self.coordinator_of(local, group).await.ok()?.node.id;
+        (node != local.host.identity().node).then_some(node)
+    }
+
     /// Creates the topic of the shards if it does not exist.
     pub(crate) async fn make_topic(&self, local: &ServingNode) -> Result<(), BrokerError> {
         if local.metadata().state().topic(GROUPS_TOPIC).is_some() {

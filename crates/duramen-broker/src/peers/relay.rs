@@ -13,6 +13,7 @@ use futures::future::BoxFuture;
 
 use super::Peers;
 use crate::access::authorize::Caller;
+use crate::access::serving_node::ServingNode;
 use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::forward::format::{Answer, Failure, PeerCall};
@@ -105,23 +106,61 @@ impl Peers {
     ) -> Result<Bytes, BrokerError> {
         let local = self.gate.admit_user(session)?;
         local.metadata().state().require(FeatureLevel::ELEVEN)?;
-        if !local.host.is_node_up(node) {
-            return Err(BrokerError::NoLeader);
+        ask_until_silent(local, node, PeerCall::Grpc(Box::new(session.origin()), question)).await
+    }
+
+    /// Sets the receiver of the questions of [`Self::relay_kafka`].
+    pub fn set_kafka_relay(&self, relay: Weak<dyn Relay>) {
+        self.kafka.get_or_init(|| relay);
+    }
+
+    pub(crate) async fn answer_kafka(
+        &self,
+        caller: Caller,
+        question: Bytes,
+    ) -> Result<Answer, Failure> {
+        let relay = self.kafka.get().and_then(Weak::upgrade).ok_or(Failure::NotLeader(None))?;
+        Ok(Answer::Relayed(relay.answer(self.gate.session(caller), question).await))
+    }
+
+    /// Like [`Self::relay_grpc`], for the Kafka listener.
+    ///
+    /// # Errors
+    /// The same as [`Self::relay`].
+    #[boxed]
+    pub async fn relay_kafka(
+        &self,
+        session: &Session,
+        node: NodeId,
+        question: Bytes,
+    ) -> Result<Bytes, BrokerError> {
+        let local = self.gate.admit_user(session)?;
+        local.metadata().state().require(FeatureLevel::FOURTEEN)?;
+        ask_until_silent(local, node, PeerCall::Kafka(Box::new(session.origin()), question)).await
+    }
+}
+
+/// Sends a question once, and waits for the answer unless the other node falls silent.
+async fn ask_until_silent(
+    local: &ServingNode,
+    node: NodeId,
+    call: PeerCall,
+) -> Result<Bytes, BrokerError> {
+    if !local.host.is_node_up(node) {
+        return Err(BrokerError::NoLeader);
+    }
+    let silent = async {
+        while local.host.is_node_up(node) {
+            tokio::time::sleep(limits::WAIT_SLICE).await;
         }
-        let silent = async {
-            while local.host.is_node_up(node) {
-                tokio::time::sleep(limits::WAIT_SLICE).await;
-            }
-        };
-        let call = PeerCall::Grpc(Box::new(session.origin()), question);
-        let answer = tokio::select! {
-            biased;
-            answer = send(local, node, call) => answer?,
-            () = silent => return Err(BrokerError::UnknownOutcome),
-        };
-        match answer {
-            Answer::Relayed(answer) => Ok(answer),
-            _ => Err(BrokerError::UnexpectedAnswer),
-        }
+    };
+    let answer = tokio::select! {
+        biased;
+        answer = send(local, node, call) => answer?,
+        () = silent => return Err(BrokerError::UnknownOutcome),
+    };
+    match answer {
+        Answer::Relayed(answer) => Ok(answer),
+        _ => Err(BrokerError::UnexpectedAnswer),
     }
 }

@@ -24,6 +24,7 @@ use crate::format::RequestHeader;
 use crate::limits;
 use crate::messages::*;
 use crate::pattern::without_quotations;
+use crate::relay::ask_coordinator;
 
 /// Special values of the epoch in a request.
 const JOINS: i32 = 0;
@@ -155,9 +156,14 @@ fn owned_topics(partitions: &BTreeSet<TopicPartition>) -> OwnedTopics {
 
 pub(super) async fn describe(
     context: &Context,
-    _: &RequestHeader,
+    header: &RequestHeader,
     request: ConsumerGroupDescribeRequest,
 ) -> ConsumerGroupDescribeResponse {
+    if let [group] = &request.group_ids[..]
+        && let Some(answer) = ask_coordinator(context, header, group, &request).await
+    {
+        return answer;
+    }
     let group_ids = distinct(request.group_ids, String::clone);
     let mut groups = Vec::with_capacity(group_ids.len());
     for group_id in group_ids {

@@ -1,0 +1,209 @@
+//! `OffsetFetch`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
+
+use duramen_auth::{Operation, Resource};
+use duramen_broker::BrokerError;
+use duramen_group::{CommittedOffset, GroupName};
+use duramen_types::TopicPartition;
+use tokio::task::coop::consume_budget;
+use tokio::time::{Instant, sleep};
+
+use super::groups::{authorize, find};
+use super::{distinct, epoch};
+use crate::context::Context;
+use crate::error::{code, group_code};
+use crate::format::{RequestHeader, signed};
+use crate::limits;
+use crate::messages::*;
+use crate::relay::ask_coordinator;
+
+pub(super) async fn offset_fetch(
+    context: &Context,
+    header: &RequestHeader,
+    request: OffsetFetchRequest,
+) -> OffsetFetchResponse {
+    if context.is_librdkafka.load(Ordering::Relaxed) && request.groups.len() <= 1 {
+        return answer_librdkafka(context, header, request).await;
+    }
+    answer_here(context, header, request).await
+}
+
+/// Avoids `NOT_COORDINATOR` where it can, because that crashes librdkafka's admin client.
+async fn answer_librdkafka(
+    context: &Context,
+    header: &RequestHeader,
+    request: OffsetFetchRequest,
+) -> OffsetFetchResponse {
+    let (group, asked) = match request.groups.first() {
+        Some(only) => (&only.group_id, &only.topics),
+        None => (&request.group_id, &request.topics),
+    };
+    let started = Instant::now();
+    loop {
+        let mut answer: OffsetFetchResponse =
+            match ask_coordinator(context, header, group, &request).await {
+                Some(answer) => answer,
+                None => answer_here(context, header, request.clone()).await,
+            };
+        let (error_code, topics) = match answer.groups.first_mut() {
+            Some(only) => (&mut only.error_code, &mut only.topics),
+            None => (&mut answer.error_code, &mut answer.topics),
+        };
+        if *error_code != code::NOT_COORDINATOR {
+            context.election_wait.note_found(group);
+            return answer;
+        }
+        if !context.broker.is_cut_off()
+            && context.election_wait.continues(group, started, Instant::now())
+        {
+            sleep(limits::ELECTION_RETRY).await;
+            continue;
+        }
+        // A consumer needs the true code to leave this node, and always names its partitions.
+        if asked.is_some() {
+            make_librdkafka_retry(topics);
+        } else {
+            *error_code = code::COORDINATOR_LOADING;
+        }
+        return answer;
+    }
+}
+
+/// After `NOT_COORDINATOR`, librdkafka finds the new coordinator, but asks it only if an offset was
+/// unstable. Otherwise it never reads the partitions. Sarama needs the true code in each partition.
+fn make_librdkafka_retry(topics: &mut [OffsetFetchResponseTopic]) {
+    /// Means "ask for the committed offset". After -1, librdkafka would apply `auto.offset.reset`
+    /// if its assignment has changed during the request.
+    const OFFSET_STORED: i64 = -1000;
+    for partition in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+        partition.error_code = code::UNSTABLE_OFFSET_COMMIT;
+        partition.committed_offset = OFFSET_STORED;
+    }
+}
+
+async fn answer_here(
+    context: &Context,
+    header: &RequestHeader,
+    request: OffsetFetchRequest,
+) -> OffsetFetchResponse {
+    if header.version < 8 {
+        let OffsetFetchResponseGroup { topics, error_code, .. } =
+            fetch_offsets(context, request.group_id, request.topics, request.require_stable).await;
+        // Version 1 has no top-level error code, so each partition repeats it.
+        return OffsetFetchResponse { topics, error_code, ..Default::default() };
+    }
+    let asked = distinct(request.groups, |it| it.group_id.clone());
+    let mut groups = Vec::with_capacity(asked.len());
+    for OffsetFetchRequestGroup { group_id, topics, .. } in asked {
+        consume_budget().await;
+        groups.push(fetch_offsets(context, group_id, topics, request.require_stable).await);
+    }
+    OffsetFetchResponse { groups, ..Default::default() }
+}
+
+async fn fetch_offsets(
+    context: &Context,
+    group_id: String,
+    asked: Option<Vec<OffsetFetchRequestTopic>>,
+    require_stable: bool,
+) -> OffsetFetchResponseGroup {
+    let ids = asked.as_ref().map(|topics| {
+        let ids = topics.iter().flat_map(|topic| {
+            topic.partition_indexes.iter().flat_map(|index| find(context, &topic.name, *index))
+        });
+        ids.collect()
+    });
+    let (found, error_code) =
+        match read_offsets(context, &group_id, ids.as_ref(), require_stable).await {
+            Ok(found) => (found, code::NONE),
+            Err(error) => (BTreeMap::new(), group_code(&error)),
+        };
+    let topics = match asked {
+        Some(asked) => distinct(asked, |it| it.name.clone())
+            .into_iter()
+            .map(|OffsetFetchRequestTopic { name, partition_indexes }| {
+                let allowed = match error_code {
+                    code::NONE => authorize(context, Operation::Describe, Resource::Topic(&name)),
+                    code => Err(code),
+                };
+                let partition =
+                    |index: i32| match allowed.and_then(|()| find(context, &name, index)) {
+                        Ok(id) => found_partition(index, found.get(&id)),
+                        Err(code::UNKNOWN_TOPIC_OR_PARTITION) => {
+                            committed_partition(index, None, code::NONE)
+                        }
+                        Err(code) => committed_partition(index, None, code),
+                    };
+                let indexes = distinct(partition_indexes, |index| *index);
+                let partitions = indexes.into_iter().map(partition).collect();
+                OffsetFetchResponseTopic { name, partitions }
+            })
+            .collect(),
+        None => all_offsets(context, &found),
+    };
+    OffsetFetchResponseGroup { group_id, topics, error_code }
+}
+
+/// The committed offsets of a group. `None` stands for one that an open transaction may change.
+type Offsets = BTreeMap<TopicPartition, Option<CommittedOffset>>;
+
+async fn read_offsets(
+    context: &Context,
+    group: &str,
+    partitions: Option<&BTreeSet<TopicPartition>>,
+    require_stable: bool,
+) -> Result<Offsets, BrokerError> {
+    let Some(group) = GroupName::new(group) else { return Ok(Offsets::new()) };
+    let (broker, session) = (&context.broker, context.session());
+    // In this order, the offsets include each transaction that has ended before the first call.
+    let unstable = match require_stable {
+        true => broker.groups().unstable_offsets(&session, &group).await?,
+        false => BTreeSet::new(),
+    };
+    let committed = broker.groups().committed_offsets(&session, &group, partitions).await?;
+    let committed = committed.into_iter().map(|(id, offset)| (id, Some(offset)));
+    Ok(committed.chain(unstable.into_iter().map(|id| (id, None))).collect())
+}
+
+fn found_partition(
+    index: i32,
+    found: Option<&Option<CommittedOffset>>,
+) -> OffsetFetchResponsePartition {
+    match found {
+        Some(None) => committed_partition(index, None, code::UNSTABLE_OFFSET_COMMIT),
+        found => committed_partition(index, found.and_then(Option::as_ref), code::NONE),
+    }
+}
+
+fn committed_partition(
+    partition_index: i32,
+    committed: Option<&CommittedOffset>,
+    error_code: i16,
+) -> OffsetFetchResponsePartition {
+    OffsetFetchResponsePartition {
+        partition_index,
+        committed_offset: committed.map_or(-1, |it| signed(it.offset.get())),
+        committed_leader_epoch: epoch(committed.and_then(|it| it.leader_epoch)),
+        metadata: Some(committed.map(|it| it.metadata.to_string()).unwrap_or_default()),
+        error_code,
+    }
+}
+
+/// Returns all offsets of a group whose topics exist.
+fn all_offsets(context: &Context, found: &Offsets) -> Vec<OffsetFetchResponseTopic> {
+    let names = context.broker.topics().topic_names(found.keys().map(|id| id.topic));
+    let mut topics: BTreeMap<&String, Vec<OffsetFetchResponsePartition>> = BTreeMap::new();
+    for (id, committed) in found {
+        if let (Some(name), Ok(index)) = (names.get(&id.topic), i32::try_from(id.partition.get())) {
+            let partition = found_partition(index, Some(committed));
+            topics.entry(name).or_default().push(partition);
+        }
+    }
+    let topic = |(name, partitions): (&String, _)| OffsetFetchResponseTopic {
+        name: name.clone(),
+        partitions,
+    };
+    topics.into_iter().map(topic).collect()
+}
