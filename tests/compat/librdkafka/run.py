@@ -30,6 +30,9 @@ SPLIT = ["0011", "0081", "0113", "0137", "0171", "0173", "0174", "0177", "0180",
 # These tests expect members that start together to join the same first rebalance.
 DELAYED = ["0089", "0102", "0113", "0118"]
 
+# These tests keep two cores busy, and stop their consumers after two minutes, so nothing runs beside them.
+ALONE = ("0174",)
+
 # These tests run as the administrator of a secured cluster.
 SECURED = re.compile(r"0135|0081-do_test_(\w+Acls|UserScramCredentials)")
 
@@ -143,7 +146,8 @@ def main():
     logs = LOGS / args.protocol
     logs.mkdir(parents=True, exist_ok=True)
     with ThreadPoolExecutor(args.jobs if args.suite == "librdkafka" else 1) as pool:
-        results = Counter(pool.map(lambda case: run(case, logs), chosen))
+        results = Counter(pool.map(lambda case: run(case, logs), [it for it in chosen if not it.name.startswith(ALONE)]))
+    results.update(run(it, logs) for it in chosen if it.name.startswith(ALONE))
     counts = ", ".join(f"{count} {result}" for result, count in results.most_common())
     print(f"{args.suite}: {counts}, {len(cases) - len(chosen)} exceptions; logs in {logs}")
     return 1 if results["FAILED"] or not chosen else 0
