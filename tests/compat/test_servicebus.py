@@ -217,9 +217,11 @@ def test_batch_deletion_spares_the_messages_that_became_due_later(cluster, clien
     assert (counts.active_message_count, counts.dead_letter_message_count) == (4000, 0)
 
 
-def test_batch_deletion_fails_if_too_many_later_messages_come_first(cluster, client, admin, name):
+@pytest.mark.parametrize(("due", "leases"), [(4600, 10_000), (200, 100)])
+def test_batch_deletion_fails_if_too_many_later_messages_come_first(cluster, client, admin, name, due, leases):
     admin.create_queue(name)
-    before = send_old_behind_due(cluster, name, 4600)
+    run(cluster, f"queue alter {name} --set max.in.flight={leases}")
+    before = send_old_behind_due(cluster, name, due)
     with client.get_queue_receiver(name) as receiver:
         assert delete_batch(receiver, 500, before) == (403, None)
         assert len(receive(receiver)) == 1

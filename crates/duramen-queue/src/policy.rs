@@ -148,7 +148,8 @@ pub struct Policy {
     pub(crate) window_start: WindowStart,
     /// Records up to this append time may come from a backup, which lacks their original one.
     pub restored_until: Option<Timestamp>,
-    pub(crate) in_flight_max: usize,
+    /// The most messages of a partition that workers may hold.
+    pub in_flight_max: usize,
     pub(crate) priority_max: u8,
     pub(crate) length_max: Length,
     pub(crate) overflow: Overflow,

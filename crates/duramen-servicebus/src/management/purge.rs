@@ -37,10 +37,9 @@ impl Call<'_> {
         let mut purge = Purge { count, before, deleted: 0, spared: Vec::new() };
         let purged = self.purge(&entity, &mut purge).await;
         // Also after an error, because an expired lease would count as a failed delivery.
-        if !purge.spared.is_empty() {
-            self.settle(&entity, &purge.spared, &Outcome::Release).await?;
-        }
+        let released = self.release_spared(&entity, &purge.spared).await;
         purged?;
+        released?;
         let deleted = i32::try_from(purge.deleted).unwrap_or(i32::MAX);
         Ok(Some(map([("message-count", deleted.into())])))
     }
@@ -49,12 +48,19 @@ impl Call<'_> {
         let deadline = Instant::now() + limits::PATIENCE;
         while purge.deleted < purge.count {
             let room = limits::BATCH_MESSAGES_MAX.saturating_sub(purge.spared.len());
-            if room == 0 || Instant::now() >= deadline {
-                return purge.give_up();
+            if room == 0 {
+                return purge.give_up(purge.too_many_spared());
+            }
+            if Instant::now() >= deadline {
+                let failure = Condition::Busy.because("the search for old messages took too long");
+                return purge.give_up(failure);
             }
             // The rounds double in size while they find only messages to spare.
             let wanted = purge.count - purge.deleted + purge.spared.len();
             let Some(received) = self.take_for_purge(entity, wanted.min(room)).await? else {
+                if !purge.spared.is_empty() && self.lacks_leases(entity).await? {
+                    return purge.give_up(purge.too_many_spared());
+                }
                 break;
             };
             let old = purge.select(&received);
@@ -63,6 +69,20 @@ impl Call<'_> {
             if received.taken.deliveries.iter().any(|it| it.record.timestamp > purge.before) {
                 break;
             }
+        }
+        Ok(())
+    }
+
+    /// Whether `max.in.flight` holds messages back.
+    async fn lacks_leases(&self, entity: &Entity) -> Result<bool, Failure> {
+        let summaries = persist(|| self.queues().survey_queue(&self.user, entity.name())).await?;
+        let most = u64::try_from(entity.policy.in_flight_max).unwrap_or(u64::MAX);
+        Ok(summaries.iter().any(|it| it.leased >= most && (it.ready > 0 || it.backlog > 0)))
+    }
+
+    async fn release_spared(&self, entity: &Entity, spared: &[Receipt]) -> Result<(), Failure> {
+        if !spared.is_empty() {
+            self.settle(entity, spared, &Outcome::Release).await?;
         }
         Ok(())
     }
@@ -101,14 +121,15 @@ impl Purge {
     }
 
     /// A client takes the count 0 for the end of its purge.
-    fn give_up(&self) -> Result<(), Failure> {
-        if self.deleted > 0 {
-            return Ok(());
-        }
-        Err(Condition::Limit.because(format!(
+    fn give_up(&self, failure: Failure) -> Result<(), Failure> {
+        if self.deleted > 0 { Ok(()) } else { Err(failure) }
+    }
+
+    fn too_many_spared(&self) -> Failure {
+        Condition::Limit.because(format!(
             "the first {} messages were scheduled for a later time, and older ones may follow: \
              receive them first",
             self.spared.len()
-        )))
+        ))
     }
 }
