@@ -2,6 +2,8 @@
 
 import contextlib
 import functools
+import os
+import signal
 from concurrent.futures import ThreadPoolExecutor
 
 import confluent_kafka as ck
@@ -10,7 +12,7 @@ from confluent_kafka.admin import AdminClient
 from old_data.full_state import kafka
 from old_data.nodes import Nodes
 from old_data.tiered_state import TIER
-from secured import PATIENCE, PROGRAM, Servers, wait_for
+from secured import PATIENCE, PROGRAM, Servers, freeze, wait_for
 from test_old_data import unpack
 
 SHARDS = 16
@@ -49,9 +51,13 @@ def level_13(tmp_path_factory):
         yield nodes.run, kafka(nodes)
 
 
-def move_coordinator(run, settings, group):
+def coordinator(settings, group):
     admin = AdminClient(settings)
-    old = admin.describe_consumer_groups([group])[group].result().coordinator.id
+    return admin.describe_consumer_groups([group])[group].result().coordinator.id
+
+
+def move_coordinator(run, settings, group):
+    old = coordinator(settings, group)
     for shard in range(SHARDS):
         run(f"topic lead __duramen_groups --partition {shard} --to {old % 3 + 1}")
 
@@ -140,3 +146,18 @@ def test_admin_client_survives_a_move_below_level_14(level_13):
     move_coordinator(run, settings, "watched")
     with pytest.raises(ck.KafkaException, match="COORDINATOR_LOAD_IN_PROGRESS"):
         offsets(admin, "watched")
+
+
+def test_admin_client_does_not_notice_a_frozen_coordinator(servers):
+    # One of them has not used the next coordinator.
+    admins = [AdminClient(servers.kafka("admin")) for _ in range(2)]
+    for admin in admins:
+        assert set_offset(admin, "frozen", 1) is None
+        move_coordinator(servers.run, servers.kafka("admin"), "frozen")
+    pid = servers.processes[coordinator(servers.kafka("admin"), "frozen")].pid
+    freeze(pid)
+    try:
+        with ThreadPoolExecutor(2) as threads:
+            assert list(threads.map(offsets, admins, ["frozen"] * 2)) == [[1], [1]]
+    finally:
+        os.kill(pid, signal.SIGCONT)

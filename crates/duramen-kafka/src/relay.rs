@@ -10,12 +10,21 @@ use bytes::{Buf as _, Bytes};
 use duramen_broker::{Relay, Session};
 use duramen_env::Rope;
 use duramen_net::Account;
+use duramen_net::limits::UNCOUNTED_BYTES;
+use duramen_types::FeatureLevel;
 use futures::future::BoxFuture;
 
 use crate::api::Api;
 use crate::calls;
 use crate::context::Context;
-use crate::format::{self, RequestHeader, Wire};
+use crate::format::{self, DecodeError, RequestHeader, Wire};
+
+/// Whether this node can pass the client's calls to another.
+pub(crate) fn can_relay(context: &Context) -> bool {
+    context.is_librdkafka.load(Ordering::Relaxed)
+        && context.broker.metadata().level() >= FeatureLevel::FOURTEEN
+        && !context.broker.is_cut_off()
+}
 
 /// Returns the response of the group's coordinator, if that is another node. After `None`, the
 /// caller answers as it would for any client.
@@ -25,15 +34,22 @@ pub(crate) async fn ask_coordinator<R: Wire>(
     group: &str,
     request: &(impl Wire + Sync),
 ) -> Option<R> {
-    if !context.is_librdkafka.load(Ordering::Relaxed) {
+    if !can_relay(context) {
         return None;
     }
     let api = Api::from_key(header.api)?;
     let node = context.broker.groups().other_coordinator(&context.session, group).await?;
     let question = without_length(format::request(header, api, request));
-    let answer = context.broker.peers().relay_kafka(&context.session, node, question).await.ok()?;
-    let mut message = format::read_response(header, api, answer).ok()?;
-    R::read(&mut message).ok()
+    let answer = context.broker.peers().relay_kafka(&context.session, node, question).await;
+    let response = match answer {
+        Ok(frame) => read(header, api, frame).map_err(|error| error.to_string()),
+        Err(error) => Err(error.describe()),
+    };
+    response.inspect_err(|error| tracing::debug!(%node, error, "could not ask a coordinator")).ok()
+}
+
+fn read<R: Wire>(header: &RequestHeader, api: Api, frame: Bytes) -> Result<R, DecodeError> {
+    R::read(&mut format::read_response(header, api, frame)?)
 }
 
 /// Answers the requests that other nodes pass to this one. Its context is not that of librdkafka, so
@@ -51,7 +67,11 @@ impl Relayed {
 
     async fn respond(&self, session: &Session, question: Bytes) -> Option<Rope> {
         let (header, message) = RequestHeader::read(question).ok()?;
-        let api = Api::from_key(header.api)?;
+        // The other node may have a later program.
+        let api = Api::from_key(header.api).filter(|it| it.versions().contains(&header.version))?;
+        let requests = Account::open(self.0.broker.client_memory());
+        let bytes = message.memory();
+        let _charge = if bytes > UNCOUNTED_BYTES { Some(requests.charge(bytes)?) } else { None };
         let client_id = header.client_id.as_deref().unwrap_or_default();
         let context = Context {
             session: session.for_call(client_id).self_metered(),

@@ -23,7 +23,7 @@ impl Groups {
     #[boxed]
     pub async fn other_coordinator(&self, session: &Session, group: &str) -> Option<NodeId> {
         let local = self.gate.admit_user(session).ok()?;
-        // The search would create the shards.
+        // `coordinator_of` would create the shards if they are missing.
         shard_of(local, group).ok()?;
         let node = self.coordinator_of(local, group).await.ok()?.node.id;
         (node != local.host.identity().node).then_some(node)

@@ -123,7 +123,7 @@ impl Peers {
         Ok(Answer::Relayed(relay.answer(self.gate.session(caller), question).await))
     }
 
-    /// Like [`Self::relay_grpc`], for the Kafka listener.
+    /// Like [`Self::relay_grpc`], for the Kafka listener. It also gives up once the node is frozen.
     ///
     /// # Errors
     /// The same as [`Self::relay`].
@@ -136,7 +136,12 @@ impl Peers {
     ) -> Result<Bytes, BrokerError> {
         let local = self.gate.admit_user(session)?;
         local.metadata().state().require(FeatureLevel::FOURTEEN)?;
-        ask_until_silent(local, node, PeerCall::Kafka(Box::new(session.origin()), question)).await
+        let call = PeerCall::Kafka(Box::new(session.origin()), question);
+        tokio::select! {
+            biased;
+            answer = ask_until_silent(local, node, call) => answer,
+            () = local.host.until_frozen(node) => Err(BrokerError::UnknownOutcome),
+        }
     }
 }
 

@@ -17,7 +17,7 @@ use crate::error::{code, group_code};
 use crate::format::{RequestHeader, signed};
 use crate::limits;
 use crate::messages::*;
-use crate::relay::ask_coordinator;
+use crate::relay::{ask_coordinator, can_relay};
 
 pub(super) async fn offset_fetch(
     context: &Context,
@@ -40,7 +40,7 @@ async fn answer_librdkafka(
         Some(only) => (&only.group_id, &only.topics),
         None => (&request.group_id, &request.topics),
     };
-    let started = Instant::now();
+    let mut first_failure = None;
     loop {
         let mut answer: OffsetFetchResponse =
             match ask_coordinator(context, header, group, &request).await {
@@ -55,9 +55,9 @@ async fn answer_librdkafka(
             context.election_wait.note_found(group);
             return answer;
         }
-        if !context.broker.is_cut_off()
-            && context.election_wait.continues(group, started, Instant::now())
-        {
+        // The attempt may have waited for a frozen coordinator.
+        let since = *first_failure.get_or_insert_with(Instant::now);
+        if can_relay(context) && context.election_wait.continues(group, since, Instant::now()) {
             sleep(limits::ELECTION_RETRY).await;
             continue;
         }
