@@ -8,7 +8,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import confluent_kafka as ck
 import pytest
+import signing
 from confluent_kafka.admin import AdminClient
+from differential.wire import Node
 from old_data.full_state import kafka
 from old_data.nodes import Nodes
 from old_data.tiered_state import TIER
@@ -39,6 +41,12 @@ def servers(tmp_path_factory):
 def newest(servers):
     """Returns a function that runs a command, and the settings of a client."""
     return servers.run, servers.kafka("admin")
+
+
+@pytest.fixture(scope="module")
+def unsecured(cluster):
+    create_topic(functools.partial(signing.run, cluster), {"bootstrap.servers": cluster.kafka})
+    return cluster
 
 
 @pytest.fixture(scope="module")
@@ -161,3 +169,17 @@ def test_admin_client_does_not_notice_a_frozen_coordinator(servers):
             assert list(threads.map(offsets, admins, ["frozen"] * 2)) == [[1], [1]]
     finally:
         os.kill(pid, signal.SIGCONT)
+
+
+@pytest.mark.parametrize(("software", "served"), [("librdkafka", 3), ("apache-kafka-java", 1)])
+def test_every_node_deletes_offsets_only_for_librdkafka(unsecured, software, served):
+    """The client for Python lacks this call."""
+    admin = AdminClient({"bootstrap.servers": unsecured.kafka})
+    results = []
+    for address in unsecured.kafka.split(","):
+        assert set_offset(admin, software, 1) is None
+        with contextlib.closing(Node(address)) as node:
+            node.call("ApiVersions", 3, client_software_name=software, client_software_version="1")
+            answer = node.call("OffsetDelete", 0, group_id=software, topics=[{"name": "polled", "partitions": [{}]}])
+        results.append((answer["error_code"], offsets(admin, software)))
+    assert sorted(results) == [(0, [])] * served + [(ck.KafkaError.NOT_COORDINATOR, [1])] * (3 - served)
