@@ -38,7 +38,17 @@ impl Peers {
         caller: Caller,
         question: Bytes,
     ) -> Result<Answer, Failure> {
-        let relay = self.relay.get().ok_or(Failure::NotLeader(None))?;
+        self.answer_with(self.relay.get().cloned(), caller, question).await
+    }
+
+    /// The relay is `None` while its listener does not run.
+    async fn answer_with(
+        &self,
+        relay: Option<Arc<dyn Relay>>,
+        caller: Caller,
+        question: Bytes,
+    ) -> Result<Answer, Failure> {
+        let relay = relay.ok_or(Failure::NotLeader(None))?;
         Ok(Answer::Relayed(relay.answer(self.gate.session(caller), question).await))
     }
 
@@ -88,8 +98,7 @@ impl Peers {
         caller: Caller,
         question: Bytes,
     ) -> Result<Answer, Failure> {
-        let relay = self.grpc.get().and_then(Weak::upgrade).ok_or(Failure::NotLeader(None))?;
-        Ok(Answer::Relayed(relay.answer(self.gate.session(caller), question).await))
+        self.answer_with(self.grpc.get().and_then(Weak::upgrade), caller, question).await
     }
 
     /// Like [`Self::relay`], for the gRPC listener. Its answers may take long, so the call ends when
@@ -119,8 +128,7 @@ impl Peers {
         caller: Caller,
         question: Bytes,
     ) -> Result<Answer, Failure> {
-        let relay = self.kafka.get().and_then(Weak::upgrade).ok_or(Failure::NotLeader(None))?;
-        Ok(Answer::Relayed(relay.answer(self.gate.session(caller), question).await))
+        self.answer_with(self.kafka.get().and_then(Weak::upgrade), caller, question).await
     }
 
     /// Like [`Self::relay_grpc`], for the Kafka listener. It also gives up once the node is frozen.
