@@ -195,13 +195,16 @@ def delete_batch(receiver, count, before):
     return receiver._mgmt_request_response_with_retry(b"com.microsoft:batch-delete-messages", request, read)
 
 
+def produce_at(cluster, name, sent, count, *options):
+    produce = [PROGRAM, "produce", name, "--timestamp-field", "at", "--servers", cluster.grpc, *options]
+    subprocess.run(produce, input=(json.dumps({"at": sent.isoformat()}) + "\n") * count, text=True, check=True)
+
+
 def send_old_behind_due(cluster, name, due):
     """Sends messages that are scheduled for 1 s later, and then two plain ones. Returns a time between both kinds."""
     sent = datetime.now(UTC) - HOUR
-    produce = [PROGRAM, "produce", name, "--timestamp-field", "at", "--servers", cluster.grpc]
-    line = json.dumps({"at": sent.isoformat()}) + "\n"
-    subprocess.run([*produce, "--header", "duramen-postpone=1000"], input=line * due, text=True, check=True)
-    subprocess.run(produce, input=line * 2, text=True, check=True)
+    produce_at(cluster, name, sent, due, "--header", "duramen-postpone=1000")
+    produce_at(cluster, name, sent, 2)
     stored = time.time()
     wait_for(lambda: time.time() > stored + 2)
     return sent + timedelta(milliseconds=500)
@@ -225,6 +228,31 @@ def test_batch_deletion_fails_if_too_many_later_messages_come_first(cluster, cli
     with client.get_queue_receiver(name) as receiver:
         assert delete_batch(receiver, 500, before) == (403, None)
         assert len(receive(receiver)) == 1
+
+
+@pytest.mark.parametrize("setting", ["max.in.flight=1", "order=key", "active.workers=one"])
+def test_batch_deletion_fails_while_a_receiver_holds_the_old_messages_back(cluster, client, admin, name, setting):
+    run(cluster, f"topic create {name} --partitions 1")
+    run(cluster, f"queue create {name} --set {setting}")
+    now = datetime.now(UTC)
+    produce_at(cluster, name, now - HOUR, 5, "--key", "same")
+    with client.get_queue_receiver(name) as holder, client.get_queue_receiver(name) as receiver:
+        assert len(receive(holder)) == 1
+        assert delete_batch(receiver, 500, now) == (403, None)
+    assert admin.get_queue_runtime_properties(name).active_message_count == 5
+
+
+@pytest.mark.parametrize("partitions", [1, 4], ids=["priorities", "partitions"])
+def test_batch_deletion_finds_old_messages_that_are_delivered_after_new_ones(cluster, client, admin, name, partitions):
+    run(cluster, f"topic create {name} --partitions {partitions}")
+    run(cluster, f"queue create {name} --set max.priority={int(partitions == 1)}")
+    now = datetime.now(UTC)
+    produce_at(cluster, name, now - HOUR, 10, "--partition", str(partitions - 1))
+    for partition in range(partitions):
+        produce_at(cluster, name, now, 5, "--partition", str(partition), "--header", "duramen-priority=1")
+    with client.get_queue_receiver(name) as receiver:
+        assert [delete_batch(receiver, 4, now - HOUR / 2)[1] for _ in range(4)] == [4, 4, 2, 0]
+    assert admin.get_queue_runtime_properties(name).active_message_count == 5 * partitions
 
 
 def test_expired_message_becomes_a_dead_letter(client, admin, name):

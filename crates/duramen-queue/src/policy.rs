@@ -148,9 +148,9 @@ pub struct Policy {
     pub(crate) window_start: WindowStart,
     /// Records up to this append time may come from a backup, which lacks their original one.
     pub restored_until: Option<Timestamp>,
-    /// The most messages of a partition that workers may hold.
-    pub in_flight_max: usize,
-    pub(crate) priority_max: u8,
+    pub(crate) in_flight_max: usize,
+    /// The highest priority; 0 if the queue ignores priorities.
+    pub priority_max: u8,
     pub(crate) length_max: Length,
     pub(crate) overflow: Overflow,
     pub(crate) has_one_worker: bool,

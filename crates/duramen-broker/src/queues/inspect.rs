@@ -8,7 +8,7 @@ use duramen_types::{FeatureLevel, Offset};
 use tokio::time::Instant;
 
 use super::Queues;
-use super::sources::{MessageId, Source};
+use super::sources::{MessageId, OpenQueue, Source};
 use crate::access::authorize::{Caller, Operation};
 use crate::access::session::Session;
 use crate::error::BrokerError;
@@ -80,24 +80,26 @@ impl Queues {
         session: &Session,
         name: &str,
     ) -> Result<Vec<Summary>, BrokerError> {
-        let open = &self.open_queue(session, Operation::Describe, name).await?;
+        let open = self.open_queue(session, Operation::Describe, name).await?;
         let deadline = Instant::now() + limits::SURVEY_TIME;
-        let surveys = open.sources().into_iter().map(|source| async move {
-            if open.local.metadata().level() < FeatureLevel::TEN {
-                return open.summary(&source).await;
-            }
-            let mut before = u64::MAX;
-            loop {
-                let Reply::Summary(summary) = open.call(&source, Call::Survey).await? else {
-                    return Err(BrokerError::UnexpectedAnswer);
-                };
-                if !(1..before).contains(&summary.backlog) || Instant::now() >= deadline {
-                    return Ok(*summary);
-                }
-                before = summary.backlog;
-            }
-        });
+        let sources = open.sources();
+        let surveys = sources.iter().map(|source| open.survey(source, deadline));
         in_parallel(surveys).await.into_iter().collect()
+    }
+
+    /// Like [`Self::survey_queue`], for one partition.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    #[boxed]
+    pub async fn survey_source(
+        &self,
+        session: &Session,
+        name: &str,
+        source: &Source,
+    ) -> Result<Summary, BrokerError> {
+        let open = self.open_queue(session, Operation::Describe, name).await?;
+        open.survey(source, Instant::now() + limits::SURVEY_TIME).await
     }
 
     /// Shows messages without leasing them.
@@ -200,5 +202,23 @@ impl Queues {
             _ => Err(BrokerError::UnexpectedAnswer),
         });
         explained.collect()
+    }
+}
+
+impl OpenQueue<'_> {
+    async fn survey(&self, source: &Source, deadline: Instant) -> Result<Summary, BrokerError> {
+        if self.local.metadata().level() < FeatureLevel::TEN {
+            return self.summary(source).await;
+        }
+        let mut before = u64::MAX;
+        loop {
+            let Reply::Summary(summary) = self.call(source, Call::Survey).await? else {
+                return Err(BrokerError::UnexpectedAnswer);
+            };
+            if !(1..before).contains(&summary.backlog) || Instant::now() >= deadline {
+                return Ok(*summary);
+            }
+            before = summary.backlog;
+        }
     }
 }

@@ -1,8 +1,9 @@
 //! The request that deletes the messages up to an enqueued time.
 
+use std::mem::take;
 use std::time::Duration;
 
-use duramen_broker::{Receipt, Received};
+use duramen_broker::{Receipt, ReceiveRequest, Received, Source};
 use duramen_queue::{Outcome, Take};
 use duramen_types::Timestamp;
 use tokio::time::Instant;
@@ -18,14 +19,24 @@ use crate::{limits, settle};
 struct Purge {
     count: usize,
     before: Timestamp,
+    deadline: Instant,
     deleted: usize,
-    /// These stay leased until the end. A scheduled message is stored when it is sent, so it can hide
-    /// messages with an earlier enqueued time.
+    /// These stay leased until the search of their partition ends. A scheduled message is stored when it
+    /// is sent, so it can hide messages with an earlier enqueued time.
     spared: Vec<Receipt>,
 }
 
+/// Why the search of a partition has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum End {
+    Done,
+    TooManySpared,
+    HeldBack,
+    TimeIsOver,
+}
+
 impl Call<'_> {
-    /// Deletes the oldest messages that a receiver could get.
+    /// Deletes the first messages that a receiver could get.
     pub(super) async fn delete_batch(&self) -> Answer {
         let entity = self.entity().await?;
         if entity.policy.has_sessions {
@@ -34,50 +45,73 @@ impl Call<'_> {
         }
         let count = self.number::<usize>("message-count")?.min(limits::BATCH_MESSAGES_MAX);
         let before = Timestamp::from_millis(self.number("enqueued-time-utc")?);
-        let mut purge = Purge { count, before, deleted: 0, spared: Vec::new() };
-        let purged = self.purge(&entity, &mut purge).await;
-        // Also after an error, because an expired lease would count as a failed delivery.
-        let released = self.release_spared(&entity, &purge.spared).await;
-        purged?;
-        released?;
+        let deadline = Instant::now() + limits::PATIENCE;
+        let mut purge = Purge { count, before, deadline, deleted: 0, spared: Vec::new() };
+        let mut first_obstacle = End::Done;
+        for source in &entity.sources {
+            let searched = self.search(&entity, source, &mut purge).await;
+            // Also after an error, because an expired lease would count as a failed delivery.
+            let released = self.release_spared(&entity, &take(&mut purge.spared)).await;
+            let end = searched?;
+            released?;
+            if first_obstacle == End::Done {
+                first_obstacle = end;
+            }
+        }
+        // A client takes the count 0 for the end of its purge.
+        if purge.deleted == 0 {
+            first_obstacle.check()?;
+        }
         let deleted = i32::try_from(purge.deleted).unwrap_or(i32::MAX);
         Ok(Some(map([("message-count", deleted.into())])))
     }
 
-    async fn purge(&self, entity: &Entity, purge: &mut Purge) -> Result<(), Failure> {
-        let deadline = Instant::now() + limits::PATIENCE;
+    /// Deletes the old messages of one partition.
+    async fn search(
+        &self,
+        entity: &Entity,
+        source: &Source,
+        purge: &mut Purge,
+    ) -> Result<End, Failure> {
+        let mut has_seen_ready = false;
         while purge.deleted < purge.count {
             let room = limits::BATCH_MESSAGES_MAX.saturating_sub(purge.spared.len());
             if room == 0 {
-                return purge.give_up(purge.too_many_spared());
+                return Ok(End::TooManySpared);
             }
-            if Instant::now() >= deadline {
-                let failure = Condition::Busy.because("the search for old messages took too long");
-                return purge.give_up(failure);
+            if Instant::now() >= purge.deadline {
+                return Ok(End::TimeIsOver);
             }
             // The rounds double in size while they find only messages to spare.
             let wanted = purge.count - purge.deleted + purge.spared.len();
-            let Some(received) = self.take_for_purge(entity, wanted.min(room)).await? else {
-                if !purge.spared.is_empty() && self.lacks_leases(entity).await? {
-                    return purge.give_up(purge.too_many_spared());
+            let Some(received) = self.take_for_purge(entity, source, wanted.min(room)).await?
+            else {
+                if has_seen_ready {
+                    return Ok(End::HeldBack);
+                }
+                // A ready message may have just arrived, so it gets another round.
+                has_seen_ready = self.has_ready(entity, source).await?;
+                if has_seen_ready {
+                    continue;
                 }
                 break;
             };
+            has_seen_ready = false;
             let old = purge.select(&received);
             settle::delete(self.client, &self.user, entity, &old).await?;
             purge.deleted += old.len();
-            if received.taken.deliveries.iter().any(|it| it.record.timestamp > purge.before) {
+            let deliveries = &received.taken.deliveries;
+            let has_newer = deliveries.iter().any(|it| it.record.timestamp > purge.before);
+            if has_newer && entity.policy.priority_max == 0 {
                 break;
             }
         }
-        Ok(())
+        Ok(End::Done)
     }
 
-    /// Whether `max.in.flight` holds messages back.
-    async fn lacks_leases(&self, entity: &Entity) -> Result<bool, Failure> {
-        let summaries = persist(|| self.queues().survey_queue(&self.user, entity.name())).await?;
-        let most = u64::try_from(entity.policy.in_flight_max).unwrap_or(u64::MAX);
-        Ok(summaries.iter().any(|it| it.leased >= most && (it.ready > 0 || it.backlog > 0)))
+    async fn has_ready(&self, entity: &Entity, source: &Source) -> Result<bool, Failure> {
+        let survey = || self.queues().survey_source(&self.user, entity.name(), source);
+        Ok(persist(survey).await?.ready > 0)
     }
 
     async fn release_spared(&self, entity: &Entity, spared: &[Receipt]) -> Result<(), Failure> {
@@ -90,6 +124,7 @@ impl Call<'_> {
     async fn take_for_purge(
         &self,
         entity: &Entity,
+        source: &Source,
         messages_max: usize,
     ) -> Result<Option<Received>, Failure> {
         let take = Take {
@@ -99,7 +134,7 @@ impl Call<'_> {
             wait: Duration::ZERO,
             lease: Some(limits::PURGE_LEASE),
         };
-        let request = take.into();
+        let request = ReceiveRequest { partitions: Some([source.id].into()), ..take.into() };
         let account = &self.client.responses;
         persist(|| self.queues().receive(&self.user, entity.name(), &request, account)).await
     }
@@ -119,17 +154,25 @@ impl Purge {
         }
         old
     }
+}
 
-    /// A client takes the count 0 for the end of its purge.
-    fn give_up(&self, failure: Failure) -> Result<(), Failure> {
-        if self.deleted > 0 { Ok(()) } else { Err(failure) }
-    }
-
-    fn too_many_spared(&self) -> Failure {
-        Condition::Limit.because(format!(
-            "the first {} messages were scheduled for a later time, and older ones may follow: \
-             receive them first",
-            self.spared.len()
-        ))
+impl End {
+    /// Fails if old messages may remain.
+    fn check(self) -> Result<(), Failure> {
+        match self {
+            Self::Done => Ok(()),
+            Self::TooManySpared => Err(Condition::Limit.because(format!(
+                "the first {} messages are too new, and older ones may follow because of schedules \
+                 or priorities: receive them first",
+                limits::BATCH_MESSAGES_MAX
+            ))),
+            Self::HeldBack => Err(Condition::Limit.because(
+                "the queue holds back messages that may be old: it has reached max.in.flight, or \
+                 keeps them for their order or its active worker",
+            )),
+            Self::TimeIsOver => {
+                Err(Condition::Busy.because("the search for old messages took too long"))
+            }
+        }
     }
 }
