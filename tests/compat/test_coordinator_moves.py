@@ -4,6 +4,7 @@ import contextlib
 import functools
 import os
 import signal
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import confluent_kafka as ck
@@ -50,13 +51,18 @@ def unsecured(cluster):
 
 
 @pytest.fixture(scope="module")
-def level_13(tmp_path_factory):
+def old_nodes(tmp_path_factory):
     home = tmp_path_factory.mktemp("old-moves")
     unpack("9ec187b5", home)
     with Nodes(PROGRAM, home) as nodes:
         nodes.start(options=TIER)
         create_topic(nodes.run, kafka(nodes))
-        yield nodes.run, kafka(nodes)
+        yield nodes
+
+
+@pytest.fixture(scope="module")
+def level_13(old_nodes):
+    return old_nodes.run, kafka(old_nodes)
 
 
 def coordinator(settings, group):
@@ -156,19 +162,41 @@ def test_admin_client_survives_a_move_below_level_14(level_13):
         offsets(admin, "watched")
 
 
+@contextlib.contextmanager
+def frozen(pid):
+    freeze(pid)
+    try:
+        yield
+    finally:
+        os.kill(pid, signal.SIGCONT)
+
+
 def test_admin_client_does_not_notice_a_frozen_coordinator(servers):
     # One of them has not used the next coordinator.
     admins = [AdminClient(servers.kafka("admin")) for _ in range(2)]
     for admin in admins:
         assert set_offset(admin, "frozen", 1) is None
         move_coordinator(servers.run, servers.kafka("admin"), "frozen")
-    pid = servers.processes[coordinator(servers.kafka("admin"), "frozen")].pid
-    freeze(pid)
-    try:
-        with ThreadPoolExecutor(2) as threads:
-            assert list(threads.map(offsets, admins, ["frozen"] * 2)) == [[1], [1]]
-    finally:
-        os.kill(pid, signal.SIGCONT)
+    with frozen(servers.processes[coordinator(servers.kafka("admin"), "frozen")].pid), ThreadPoolExecutor(2) as threads:
+        assert list(threads.map(offsets, admins, ["frozen"] * 2)) == [[1], [1]]
+
+
+def test_admin_client_waits_while_the_coordinator_lacks_a_majority_below_level_14(old_nodes):
+    admin = AdminClient(kafka(old_nodes))
+    assert set_offset(admin, "lapsed", 1) is None
+    leader = coordinator(kafka(old_nodes), "lapsed")
+    first, second = (it.pid for node, it in old_nodes.processes.items() if node != leader)
+    with frozen(first), frozen(second), pytest.raises(ck.KafkaException, match="COORDINATOR_LOAD_IN_PROGRESS"):
+        while True:
+            asked = time.monotonic()
+            assert offsets(admin, "lapsed") == [1]
+    assert time.monotonic() - asked > 0.2
+
+
+def call_as(software, address, api, **fields):
+    with contextlib.closing(Node(address)) as node:
+        node.call("ApiVersions", 3, client_software_name=software, client_software_version="1")
+        return node.call(api, 0, **fields)
 
 
 @pytest.mark.parametrize(("software", "served"), [("librdkafka", 3), ("apache-kafka-java", 1)])
@@ -178,8 +206,18 @@ def test_every_node_deletes_offsets_only_for_librdkafka(unsecured, software, ser
     results = []
     for address in unsecured.kafka.split(","):
         assert set_offset(admin, software, 1) is None
-        with contextlib.closing(Node(address)) as node:
-            node.call("ApiVersions", 3, client_software_name=software, client_software_version="1")
-            answer = node.call("OffsetDelete", 0, group_id=software, topics=[{"name": "polled", "partitions": [{}]}])
+        answer = call_as(software, address, "OffsetDelete", group_id=software, topics=[{"name": "polled", "partitions": [{}]}])
         results.append((answer["error_code"], offsets(admin, software)))
     assert sorted(results) == [(0, [])] * served + [(ck.KafkaError.NOT_COORDINATOR, [1])] * (3 - served)
+
+
+def test_description_reaches_the_successor_of_a_frozen_coordinator(unsecured):
+    def describe(address):
+        return call_as("librdkafka", address, "DescribeGroups", groups=["replaced"])["groups"][0]["error_code"]
+
+    settings = {"bootstrap.servers": unsecured.kafka}
+    assert set_offset(AdminClient(settings), "replaced", 1) is None
+    leader = unsecured.nodes[coordinator(settings, "replaced")]
+    others = [it for it in unsecured.kafka.split(",") if it != leader["kafka"]]
+    with frozen(leader["pid"]), ThreadPoolExecutor(2) as threads:
+        assert list(threads.map(describe, others)) == [0, 0]

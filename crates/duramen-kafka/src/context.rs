@@ -36,6 +36,8 @@ pub(crate) struct Context {
     pub(crate) fetch_session: Arc<SessionSlot>,
     /// Whether the client has named itself as librdkafka or one of its wrappers.
     pub(crate) is_librdkafka: Arc<AtomicBool>,
+    /// Whether another node has passed the request on.
+    pub(crate) is_relayed: bool,
     /// Identifies the connection on this node.
     pub(crate) connection: u64,
     /// The client's network address.
@@ -133,6 +135,7 @@ impl Context {
             share: Arc::default(),
             election_wait: Arc::default(),
             is_librdkafka: Arc::default(),
+            is_relayed: false,
             fetch_session: Arc::new(SessionSlot::new(Arc::new(tokio::sync::Semaphore::new(0)), 0)),
             connection: 0,
             side: Side::Internal,

@@ -7,52 +7,96 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::{Buf as _, Bytes};
-use duramen_broker::{Relay, Session};
+use duramen_broker::{BrokerError, Relay, Session};
 use duramen_env::Rope;
 use duramen_net::Account;
 use duramen_net::limits::UNCOUNTED_BYTES;
-use duramen_types::FeatureLevel;
 use futures::future::BoxFuture;
+use tokio::time::{Instant, sleep};
 
 use crate::api::Api;
-use crate::calls;
 use crate::context::Context;
 use crate::format::{self, DecodeError, RequestHeader, Wire};
+use crate::{calls, limits};
 
-/// Whether this node can pass the client's calls to another.
-pub(crate) fn can_relay(context: &Context) -> bool {
-    context.is_librdkafka.load(Ordering::Relaxed)
-        && context.broker.metadata().level() >= FeatureLevel::FOURTEEN
-        && !context.broker.is_cut_off()
-}
-
-/// Returns the response of the group's coordinator, if that is another node. After `None`, the
-/// caller answers as it would for any client.
+/// Returns the response of the group's coordinator, if that is another node. It waits for an election.
+/// After `None`, the caller answers as it would for any client.
 pub(crate) async fn ask_coordinator<R: Wire>(
     context: &Context,
     header: &RequestHeader,
     group: &str,
     request: &(impl Wire + Sync),
 ) -> Option<R> {
-    if !can_relay(context) {
+    if !context.is_librdkafka.load(Ordering::Relaxed) && !context.is_relayed {
         return None;
     }
     let api = Api::from_key(header.api)?;
-    let node = context.broker.groups().other_coordinator(&context.session, group).await?;
-    let question = without_length(format::request(header, api, request));
-    let answer = context.broker.peers().relay_kafka(&context.session, node, question).await;
-    let response = match answer {
-        Ok(frame) => read(header, api, frame).map_err(|error| error.to_string()),
-        Err(error) => Err(error.describe()),
+    let encode = || without_length(format::request(header, api, request));
+    let frame = send_until_answered(context, group, &encode).await?;
+    read(header, api, frame)
+        .inspect_err(|error| tracing::debug!(%error, "could not read a coordinator's response"))
+        .ok()
+}
+
+async fn send_until_answered(context: &Context, group: &str, encode: Encode<'_>) -> Option<Bytes> {
+    let mut attempts = Attempts::default();
+    loop {
+        let error = match send(context, group, encode).await {
+            Ok(frame) => return frame,
+            Err(error) => error,
+        };
+        let may_be_electing = matches!(error, BrokerError::NoLeader | BrokerError::UnknownOutcome);
+        if !may_be_electing || !attempts.wait_for_next(context, group).await {
+            tracing::debug!(error = error.describe(), "could not ask a coordinator");
+            return None;
+        }
+    }
+}
+
+/// Returns `None` if this node should answer.
+async fn send(
+    context: &Context,
+    group: &str,
+    encode: Encode<'_>,
+) -> Result<Option<Bytes>, BrokerError> {
+    let session = &context.session;
+    let Some(node) = context.broker.groups().other_coordinator(session, group).await? else {
+        return Ok(None);
     };
-    response.inspect_err(|error| tracing::debug!(%node, error, "could not ask a coordinator")).ok()
+    if context.is_relayed {
+        return Ok(None);
+    }
+    context.broker.peers().relay_kafka(session, node, encode()).await.map(Some)
+}
+
+/// Encodes a request. Most requests reach the coordinator directly, and do not need it.
+type Encode<'a> = &'a (dyn Fn() -> Bytes + Sync);
+
+/// The attempts of one request to reach its coordinator.
+#[derive(Debug, Default)]
+pub(crate) struct Attempts {
+    /// The wait counts from here, because the first attempt may have waited for a frozen node.
+    first_failure: Option<Instant>,
+}
+
+impl Attempts {
+    /// Pauses after a failed attempt. Returns `false` at once if the request should give up.
+    pub(crate) async fn wait_for_next(&mut self, context: &Context, group: &str) -> bool {
+        let now = Instant::now();
+        let since = *self.first_failure.get_or_insert(now);
+        if context.broker.is_cut_off() || !context.election_wait.continues(group, since, now) {
+            return false;
+        }
+        sleep(limits::ELECTION_RETRY).await;
+        true
+    }
 }
 
 fn read<R: Wire>(header: &RequestHeader, api: Api, frame: Bytes) -> Result<R, DecodeError> {
     R::read(&mut format::read_response(header, api, frame)?)
 }
 
-/// Answers the requests that other nodes pass to this one. Its context is not that of librdkafka, so
+/// Answers the requests that other nodes pass to this one. They wait while it loads the group, but
 /// none is passed on again.
 #[derive(Debug)]
 pub(crate) struct Relayed(Context);
@@ -76,6 +120,7 @@ impl Relayed {
         let context = Context {
             session: session.for_call(client_id).self_metered(),
             account: Account::open(self.0.broker.client_memory()),
+            is_relayed: true,
             ..self.0.clone()
         };
         calls::answer(&context, api, &header, message).await.ok()?

@@ -18,15 +18,24 @@ use crate::error::{BrokerError, refused};
 use crate::topics::internal::check_founders;
 
 impl Groups {
-    /// Returns the coordinator of a group if it is known, and is another node. This needs no
-    /// permission, because that node authorizes the calls that it gets.
+    /// Returns the coordinator of a group if that is another node. This needs no permission, because
+    /// that node authorizes the calls that it gets.
+    ///
+    /// # Errors
+    /// [`BrokerError::NoLeader`] during an election, or another if the node cannot serve the caller.
     #[boxed]
-    pub async fn other_coordinator(&self, session: &Session, group: &str) -> Option<NodeId> {
-        let local = self.gate.admit_user(session).ok()?;
+    pub async fn other_coordinator(
+        &self,
+        session: &Session,
+        group: &str,
+    ) -> Result<Option<NodeId>, BrokerError> {
+        let local = self.gate.admit_user(session)?;
         // `coordinator_of` would create the shards if they are missing.
-        shard_of(local, group).ok()?;
-        let node = self.coordinator_of(local, group).await.ok()?.node.id;
-        (node != local.host.identity().node).then_some(node)
+        if shard_of(local, group).is_err() {
+            return Ok(None);
+        }
+        let node = self.coordinator_of(local, group).await?.node.id;
+        Ok((node != local.host.identity().node).then_some(node))
     }
 
     /// Creates the topic of the shards if it does not exist.

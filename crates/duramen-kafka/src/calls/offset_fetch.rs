@@ -6,18 +6,16 @@ use std::sync::atomic::Ordering;
 use duramen_auth::{Operation, Resource};
 use duramen_broker::BrokerError;
 use duramen_group::{CommittedOffset, GroupName};
-use duramen_types::TopicPartition;
+use duramen_types::{FeatureLevel, TopicPartition};
 use tokio::task::coop::consume_budget;
-use tokio::time::{Instant, sleep};
 
 use super::groups::{authorize, find};
 use super::{distinct, epoch};
 use crate::context::Context;
 use crate::error::{code, group_code};
 use crate::format::{RequestHeader, signed};
-use crate::limits;
 use crate::messages::*;
-use crate::relay::{ask_coordinator, can_relay};
+use crate::relay::{Attempts, ask_coordinator};
 
 pub(super) async fn offset_fetch(
     context: &Context,
@@ -40,7 +38,7 @@ async fn answer_librdkafka(
         Some(only) => (&only.group_id, &only.topics),
         None => (&request.group_id, &request.topics),
     };
-    let mut first_failure = None;
+    let mut attempts = Attempts::default();
     loop {
         let mut answer: OffsetFetchResponse =
             match ask_coordinator(context, header, group, &request).await {
@@ -55,10 +53,9 @@ async fn answer_librdkafka(
             context.election_wait.note_found(group);
             return answer;
         }
-        // The attempt may have waited for a frozen coordinator.
-        let since = *first_failure.get_or_insert_with(Instant::now);
-        if can_relay(context) && context.election_wait.continues(group, since, Instant::now()) {
-            sleep(limits::ELECTION_RETRY).await;
+        // The node that was asked may have just lost the group, or not loaded it yet.
+        let can_relay = context.broker.metadata().level() >= FeatureLevel::FOURTEEN;
+        if can_relay && attempts.wait_for_next(context, group).await {
             continue;
         }
         // A consumer needs the true code to leave this node, and always names its partitions.
