@@ -42,5 +42,5 @@ def test_lists_of_a_large_cluster_are_fast():
                 assert response.status == 200, body
             print(f"{path:28} median {statistics.median(times):5.0f} ms, max {max(times):5.0f} ms, {len(body):7} bytes")
     finally:
-        # Closing 15,000 replicas at once takes half a minute on two cores.
-        cluster.stop(patience=120)
+        # Removing the directories of 15,000 replicas takes half a minute, and several on a busy disk.
+        cluster.stop(patience=600)
