@@ -1,6 +1,7 @@
 """Runs servers and commands as the operator of a secured cluster does."""
 
 import collections
+import contextlib
 import http.client
 import json
 import os
@@ -45,6 +46,15 @@ def freeze(pid):
 
     os.kill(pid, signal.SIGSTOP)
     wait_for(is_stopped)
+
+
+@contextlib.contextmanager
+def frozen(pid):
+    freeze(pid)
+    try:
+        yield
+    finally:
+        os.kill(pid, signal.SIGCONT)
 
 
 def size(variable):

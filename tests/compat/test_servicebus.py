@@ -14,7 +14,7 @@ from azure.servicebus import NEXT_AVAILABLE_SESSION, ServiceBusMessage, ServiceB
 from azure.servicebus import exceptions as errors
 from azure.servicebus.amqp import AmqpAnnotatedMessage
 from conftest import Cluster
-from secured import PROGRAM, wait_for
+from secured import PROGRAM, frozen, wait_for
 from servicebus_helpers import admin_client, bus_client, peek, receive, send, texts, without_client_pauses  # noqa: F401
 from signing import run
 
@@ -253,6 +253,32 @@ def test_batch_deletion_finds_old_messages_that_are_delivered_after_new_ones(clu
     with client.get_queue_receiver(name) as receiver:
         assert [delete_batch(receiver, 4, now - HOUR / 2)[1] for _ in range(4)] == [4, 4, 2, 0]
     assert admin.get_queue_runtime_properties(name).active_message_count == 5 * partitions
+
+
+def test_batch_deletion_ends_at_the_new_messages_of_a_queue_with_priorities(cluster, client, name):
+    run(cluster, f"topic create {name} --partitions 1")
+    run(cluster, f"queue create {name} --set max.priority=1")
+    now = datetime.now(UTC)
+    produce_at(cluster, name, now - HOUR, 10)
+    produce_at(cluster, name, now, 5000)
+    with client.get_queue_receiver(name) as receiver:
+        assert [delete_batch(receiver, 500, now - HOUR / 2) for _ in range(2)] == [(200, 10), (200, 0)]
+
+
+def test_batch_deletion_continues_without_a_partition_but_does_not_end(request, name):
+    cluster = start(request, 3)
+    run(cluster, "cluster balance --pause")
+    run(cluster, f"topic create {name} --partitions 3 --replicas 1")
+    run(cluster, f"queue create {name}")
+    leaders = [it["leader"] for it in json.loads(run(cluster, f"topic describe {name} --json"))["partitions"]]
+    now = datetime.now(UTC)
+    for partition in range(3):
+        produce_at(cluster, name, now - HOUR, 10, "--partition", str(partition))
+    with bus_client(cluster.nodes[leaders[0] % 3 + 1]["servicebus"]) as client, client.get_queue_receiver(name) as receiver:
+        with frozen(cluster.nodes[leaders[0]]["pid"]):
+            assert delete_batch(receiver, 500, now) == (200, 20)
+            assert delete_batch(receiver, 500, now) == (503, None)
+        assert delete_batch(receiver, 500, now) == (200, 10)
 
 
 def test_expired_message_becomes_a_dead_letter(client, admin, name):

@@ -126,6 +126,11 @@ pub(crate) fn enqueued_at(record: &PlainRecord) -> Timestamp {
     record.timestamp.saturating_add_millis(millis(record, headers::POSTPONE).unwrap_or(0))
 }
 
+/// Whether a message asks for a priority above the lowest.
+pub(crate) fn has_priority(record: &PlainRecord) -> bool {
+    millis(record, headers::PRIORITY).is_some()
+}
+
 fn millis(record: &PlainRecord, name: &str) -> Option<i64> {
     text(record, name)?.parse().ok().filter(|it: &i64| *it > 0)
 }

@@ -1,33 +1,34 @@
 //! The request that deletes the messages up to an enqueued time.
 
-use std::mem::take;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use duramen_broker::{Receipt, ReceiveRequest, Received, Source};
-use duramen_queue::{Outcome, Take};
-use duramen_types::Timestamp;
+use duramen_broker::{Receipt, ReceiveRequest, Received};
+use duramen_queue::{Outcome, Policy, Take};
+use duramen_types::{Timestamp, TopicPartition};
 use tokio::time::Instant;
 
 use super::{Answer, Call};
 use crate::entity::Entity;
 use crate::error::{Condition, Failure, persist};
 use crate::format::map;
-use crate::shown::enqueued_at;
+use crate::shown::{enqueued_at, has_priority};
 use crate::{limits, settle};
 
 #[derive(Debug)]
 struct Purge {
     count: usize,
     before: Timestamp,
-    deadline: Instant,
     deleted: usize,
+    /// The partitions that may have more old messages.
+    unfinished: BTreeSet<TopicPartition>,
     /// These stay leased until the search of their partition ends. A scheduled message is stored when it
     /// is sent, so it can hide messages with an earlier enqueued time.
     spared: Vec<Receipt>,
 }
 
-/// Why the search of a partition has ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Why a search has ended.
+#[derive(Clone, Copy, Debug)]
 enum End {
     Done,
     TooManySpared,
@@ -45,73 +46,70 @@ impl Call<'_> {
         }
         let count = self.number::<usize>("message-count")?.min(limits::BATCH_MESSAGES_MAX);
         let before = Timestamp::from_millis(self.number("enqueued-time-utc")?);
-        let deadline = Instant::now() + limits::PATIENCE;
-        let mut purge = Purge { count, before, deadline, deleted: 0, spared: Vec::new() };
-        let mut first_obstacle = End::Done;
-        for source in &entity.sources {
-            let searched = self.search(&entity, source, &mut purge).await;
-            // Also after an error, because an expired lease would count as a failed delivery.
-            let released = self.release_spared(&entity, &take(&mut purge.spared)).await;
-            let end = searched?;
-            released?;
-            if first_obstacle == End::Done {
-                first_obstacle = end;
-            }
-        }
+        let unfinished = entity.sources.iter().map(|source| source.id).collect();
+        let mut purge = Purge { count, before, deleted: 0, unfinished, spared: Vec::new() };
+        let searched = self.search(&entity, &mut purge).await;
+        // Also after an error, because an expired lease would count as a failed delivery.
+        let released = self.release_spared(&entity, &purge.spared).await;
+        let end = searched?;
+        released?;
         // A client takes the count 0 for the end of its purge.
         if purge.deleted == 0 {
-            first_obstacle.check()?;
+            end.check()?;
         }
         let deleted = i32::try_from(purge.deleted).unwrap_or(i32::MAX);
         Ok(Some(map([("message-count", deleted.into())])))
     }
 
-    /// Deletes the old messages of one partition.
-    async fn search(
-        &self,
-        entity: &Entity,
-        source: &Source,
-        purge: &mut Purge,
-    ) -> Result<End, Failure> {
+    async fn search(&self, entity: &Entity, purge: &mut Purge) -> Result<End, Failure> {
+        let deadline = Instant::now() + limits::PATIENCE;
         let mut has_seen_ready = false;
-        while purge.deleted < purge.count {
-            let room = limits::BATCH_MESSAGES_MAX.saturating_sub(purge.spared.len());
-            if room == 0 {
+        while purge.deleted < purge.count && !purge.unfinished.is_empty() {
+            if purge.room() == 0 {
                 return Ok(End::TooManySpared);
             }
-            if Instant::now() >= purge.deadline {
+            if Instant::now() >= deadline {
                 return Ok(End::TimeIsOver);
             }
-            // The rounds double in size while they find only messages to spare.
-            let wanted = purge.count - purge.deleted + purge.spared.len();
-            let Some(received) = self.take_for_purge(entity, source, wanted.min(room)).await?
-            else {
-                if has_seen_ready {
-                    return Ok(End::HeldBack);
-                }
-                // A ready message may have just arrived, so it gets another round.
-                has_seen_ready = self.has_ready(entity, source).await?;
-                if has_seen_ready {
-                    continue;
-                }
+            if let Some(received) = self.take_for_purge(entity, purge).await? {
+                self.delete_old(entity, purge, &received).await?;
+            } else if purge.deleted > 0 || !self.has_ready(entity, purge).await? {
                 break;
-            };
-            has_seen_ready = false;
-            let old = purge.select(&received);
-            settle::delete(self.client, &self.user, entity, &old).await?;
-            purge.deleted += old.len();
-            let deliveries = &received.taken.deliveries;
-            let has_newer = deliveries.iter().any(|it| it.record.timestamp > purge.before);
-            if has_newer && entity.policy.priority_max == 0 {
-                break;
+            } else if has_seen_ready {
+                return Ok(End::HeldBack);
+            } else {
+                // The message may have just arrived, so it gets another round.
+                has_seen_ready = true;
             }
         }
         Ok(End::Done)
     }
 
-    async fn has_ready(&self, entity: &Entity, source: &Source) -> Result<bool, Failure> {
-        let survey = || self.queues().survey_source(&self.user, entity.name(), source);
-        Ok(persist(survey).await?.ready > 0)
+    async fn delete_old(
+        &self,
+        entity: &Entity,
+        purge: &mut Purge,
+        received: &Received,
+    ) -> Result<(), Failure> {
+        let old = purge.select(received);
+        settle::delete(self.client, &self.user, entity, &old).await?;
+        purge.deleted += old.len();
+        if purge.has_passed_the_old(received, &entity.policy) {
+            let spared = purge.finish(received.source.id);
+            self.release_spared(entity, &spared).await?;
+        }
+        Ok(())
+    }
+
+    /// Whether an unfinished partition has ready messages. Fails if one does not answer.
+    async fn has_ready(&self, entity: &Entity, purge: &Purge) -> Result<bool, Failure> {
+        for source in entity.sources.iter().filter(|it| purge.unfinished.contains(&it.id)) {
+            let survey = || self.queues().survey_source(&self.user, entity.name(), source);
+            if persist(survey).await?.ready > 0 {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     async fn release_spared(&self, entity: &Entity, spared: &[Receipt]) -> Result<(), Failure> {
@@ -124,23 +122,48 @@ impl Call<'_> {
     async fn take_for_purge(
         &self,
         entity: &Entity,
-        source: &Source,
-        messages_max: usize,
+        purge: &Purge,
     ) -> Result<Option<Received>, Failure> {
+        // The rounds double in size while they find only messages to spare.
+        let wanted = purge.count - purge.deleted + purge.spared.len();
         let take = Take {
             worker: "servicebus-delete".to_owned(),
-            messages_max,
+            messages_max: wanted.min(purge.room()),
             bytes_max: limits::CALL_BYTES,
             wait: Duration::ZERO,
             lease: Some(limits::PURGE_LEASE),
         };
-        let request = ReceiveRequest { partitions: Some([source.id].into()), ..take.into() };
+        let request = ReceiveRequest { partitions: Some(purge.unfinished.clone()), ..take.into() };
         let account = &self.client.responses;
-        persist(|| self.queues().receive(&self.user, entity.name(), &request, account)).await
+        let receive = || self.queues().receive(&self.user, entity.name(), &request, account);
+        if purge.deleted == 0 {
+            return persist(receive).await;
+        }
+        // An error would hide the count. The client gets it from its next request.
+        Ok(receive().await.unwrap_or_default())
     }
 }
 
 impl Purge {
+    /// Returns how many more messages it can spare.
+    const fn room(&self) -> usize {
+        limits::BATCH_MESSAGES_MAX.saturating_sub(self.spared.len())
+    }
+
+    /// Whether the partition has delivered a new message that cannot have overtaken old ones.
+    fn has_passed_the_old(&self, received: &Received, policy: &Policy) -> bool {
+        received.taken.deliveries.iter().any(|delivery| {
+            let may_overtake = policy.priority_max > 0 && has_priority(&delivery.record);
+            delivery.record.timestamp > self.before && !may_overtake
+        })
+    }
+
+    /// Ends the search of a partition, and returns its spared messages.
+    fn finish(&mut self, partition: TopicPartition) -> Vec<Receipt> {
+        self.unfinished.remove(&partition);
+        self.spared.extract_if(.., |receipt| receipt.partition == partition).collect()
+    }
+
     /// Returns the messages to delete, and spares the others.
     fn select(&mut self, received: &Received) -> Vec<Receipt> {
         let mut old = Vec::new();
