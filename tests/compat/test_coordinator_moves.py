@@ -2,20 +2,23 @@
 
 import contextlib
 import functools
+import json
 import os
 import signal
 import time
+import zlib
 from concurrent.futures import ThreadPoolExecutor
 
 import confluent_kafka as ck
 import pytest
 import signing
 from confluent_kafka.admin import AdminClient
+from conftest import Cluster
 from differential.wire import Node
 from old_data.full_state import kafka
 from old_data.nodes import Nodes
 from old_data.tiered_state import TIER
-from secured import PATIENCE, PROGRAM, Servers, freeze, wait_for
+from secured import PATIENCE, PROGRAM, Servers, frozen, wait_for
 from test_old_data import unpack
 
 SHARDS = 16
@@ -162,15 +165,6 @@ def test_admin_client_survives_a_move_below_level_14(level_13):
         offsets(admin, "watched")
 
 
-@contextlib.contextmanager
-def frozen(pid):
-    freeze(pid)
-    try:
-        yield
-    finally:
-        os.kill(pid, signal.SIGCONT)
-
-
 def test_admin_client_does_not_notice_a_frozen_coordinator(servers):
     # One of them has not used the next coordinator.
     admins = [AdminClient(servers.kafka("admin")) for _ in range(2)]
@@ -193,9 +187,14 @@ def test_admin_client_waits_while_the_coordinator_lacks_a_majority_below_level_1
     assert time.monotonic() - asked > 0.2
 
 
+def connect_as(software, address):
+    node = Node(address)
+    node.call("ApiVersions", 3, client_software_name=software, client_software_version="1")
+    return contextlib.closing(node)
+
+
 def call_as(software, address, api, **fields):
-    with contextlib.closing(Node(address)) as node:
-        node.call("ApiVersions", 3, client_software_name=software, client_software_version="1")
+    with connect_as(software, address) as node:
         return node.call(api, 0, **fields)
 
 
@@ -221,3 +220,28 @@ def test_description_reaches_the_successor_of_a_frozen_coordinator(unsecured):
     others = [it for it in unsecured.kafka.split(",") if it != leader["kafka"]]
     with frozen(leader["pid"]), ThreadPoolExecutor(2) as threads:
         assert list(threads.map(describe, others)) == [0, 0]
+
+
+def test_connection_waits_for_an_election_again_after_an_outage(request):
+    # With three nodes, the last one would be cut off, and would not wait.
+    cluster = Cluster(5)
+    request.addfinalizer(cluster.stop)
+    run = functools.partial(signing.run, cluster)
+    settings = {"bootstrap.servers": cluster.kafka}
+    create_topic(run, settings)
+    assert set_offset(AdminClient(settings), "outage", 1) is None
+    shard = zlib.crc32(b"outage") % SHARDS
+    replicas = json.loads(run("topic describe __duramen_groups --json"))["partitions"][shard]["replicas"]
+    leader = coordinator(settings, "outage")
+    asked, other = (cluster.nodes[it] for it in replicas if it != leader)
+    with connect_as("librdkafka", asked["kafka"]) as node:
+
+        def describe():
+            return node.call("DescribeGroups", 0, groups=["outage"])["groups"][0]["error_code"]
+
+        with frozen(cluster.nodes[leader]["pid"]), frozen(other["pid"]):
+            assert describe() == ck.KafkaError.NOT_COORDINATOR
+        wait_for(lambda: describe() == 0)
+        run(f"topic lead __duramen_groups --partition {shard} --to {leader}")
+        os.kill(cluster.nodes[leader]["pid"], signal.SIGKILL)
+        assert node.call("OffsetFetch", 2, group_id="outage", topics=None)["error_code"] == 0

@@ -42,7 +42,10 @@ async fn send_until_answered(context: &Context, group: &str, encode: Encode<'_>)
     let mut attempts = Attempts::default();
     loop {
         let error = match send(context, group, encode).await {
-            Ok(frame) => return frame,
+            Ok(frame) => {
+                context.election_wait.note_found(group);
+                return frame;
+            }
             Err(error) => error,
         };
         let may_be_electing = matches!(error, BrokerError::NoLeader | BrokerError::UnknownOutcome);
