@@ -249,7 +249,7 @@ def test_batch_deletion_finds_old_messages_that_are_delivered_after_new_ones(clu
     now = datetime.now(UTC)
     produce_at(cluster, name, now - HOUR, 10, "--partition", str(partitions - 1))
     for partition in range(partitions):
-        produce_at(cluster, name, now, 5, "--partition", str(partition), "--header", "duramen-priority=1")
+        produce_at(cluster, name, now, 5, "--partition", str(partition), "--header", "duramen-priority= 1")
     with client.get_queue_receiver(name) as receiver:
         assert [delete_batch(receiver, 4, now - HOUR / 2)[1] for _ in range(4)] == [4, 4, 2, 0]
     assert admin.get_queue_runtime_properties(name).active_message_count == 5 * partitions

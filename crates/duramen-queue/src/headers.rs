@@ -109,7 +109,9 @@ pub(crate) fn text<'a>(record: &'a PlainRecord, name: &str) -> Option<&'a str> {
     std::str::from_utf8(record.header(name)?).ok()
 }
 
-pub(crate) fn millis(record: &PlainRecord, name: &str) -> Option<i64> {
+/// Returns the number in a header, as the queue reads it.
+#[must_use]
+pub fn millis(record: &PlainRecord, name: &str) -> Option<i64> {
     text(record, name)?.trim().parse().ok()
 }
 

@@ -132,7 +132,7 @@ pub(crate) fn has_priority(record: &PlainRecord) -> bool {
 }
 
 fn millis(record: &PlainRecord, name: &str) -> Option<i64> {
-    text(record, name)?.parse().ok().filter(|it: &i64| *it > 0)
+    headers::millis(record, name).filter(|it| *it > 0)
 }
 
 fn text<'a>(record: &'a PlainRecord, name: &str) -> Option<&'a str> {
