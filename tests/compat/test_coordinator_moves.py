@@ -210,16 +210,29 @@ def test_every_node_deletes_offsets_only_for_librdkafka(unsecured, software, ser
     assert sorted(results) == [(0, [])] * served + [(ck.KafkaError.NOT_COORDINATOR, [1])] * (3 - served)
 
 
-def test_description_reaches_the_successor_of_a_frozen_coordinator(unsecured):
-    def describe(address):
-        return call_as("librdkafka", address, "DescribeGroups", groups=["replaced"])["groups"][0]["error_code"]
-
-    settings = {"bootstrap.servers": unsecured.kafka}
-    assert set_offset(AdminClient(settings), "replaced", 1) is None
-    leader = unsecured.nodes[coordinator(settings, "replaced")]
-    others = [it for it in unsecured.kafka.split(",") if it != leader["kafka"]]
+def ask_past_frozen_coordinator(cluster, group, api, **fields):
+    """Gives the group an offset, freezes its coordinator, and returns the answers of the other nodes."""
+    settings = {"bootstrap.servers": cluster.kafka}
+    assert set_offset(AdminClient(settings), group, 1) is None
+    leader = cluster.nodes[coordinator(settings, group)]
+    others = [it for it in cluster.kafka.split(",") if it != leader["kafka"]]
     with frozen(leader["pid"]), ThreadPoolExecutor(2) as threads:
-        assert list(threads.map(describe, others)) == [0, 0]
+        return list(threads.map(lambda address: call_as("librdkafka", address, api, **fields), others))
+
+
+def test_description_reaches_the_successor_of_a_frozen_coordinator(unsecured):
+    answers = ask_past_frozen_coordinator(unsecured, "replaced", "DescribeGroups", groups=["replaced"])
+    assert [it["groups"][0]["error_code"] for it in answers] == [0, 0]
+
+
+def test_deletion_is_not_repeated_after_a_frozen_coordinator_has_got_it(unsecured):
+    def have_both_failed():
+        answers = ask_past_frozen_coordinator(unsecured, "once", "DeleteGroups", groups_names=["once"])
+        return [it["results"][0]["error_code"] for it in answers] == [ck.KafkaError.NOT_COORDINATOR] * 2
+
+    # On a busy machine, a request may arrive after the election.
+    wait_for(have_both_failed)
+    assert offsets(AdminClient({"bootstrap.servers": unsecured.kafka}), "once") == [1]
 
 
 def test_connection_waits_for_an_election_again_after_an_outage(request):

@@ -27,31 +27,55 @@ pub(crate) async fn ask_coordinator<R: Wire>(
     group: &str,
     request: &(impl Wire + Sync),
 ) -> Option<R> {
-    if !context.is_librdkafka.load(Ordering::Relaxed) && !context.is_relayed {
-        return None;
-    }
-    let api = Api::from_key(header.api)?;
-    let encode = || without_length(format::request(header, api, request));
-    let frame = send_until_answered(context, group, &encode).await?;
-    read(header, api, frame)
-        .inspect_err(|error| tracing::debug!(%error, "could not read a coordinator's response"))
-        .ok()
+    try_ask_coordinator(context, header, group, request).await.unwrap_or_default()
 }
 
-async fn send_until_answered(context: &Context, group: &str, encode: Encode<'_>) -> Option<Bytes> {
+/// Like [`ask_coordinator`]. After [`BrokerError::UnknownOutcome`], the request may have been executed.
+pub(crate) async fn try_ask_coordinator<R: Wire>(
+    context: &Context,
+    header: &RequestHeader,
+    group: &str,
+    request: &(impl Wire + Sync),
+) -> Result<Option<R>, BrokerError> {
+    if !context.is_librdkafka.load(Ordering::Relaxed) && !context.is_relayed {
+        return Ok(None);
+    }
+    let Some(api) = Api::from_key(header.api) else { return Ok(None) };
+    let encode = || without_length(format::request(header, api, request));
+    let Some(frame) = send_until_answered(context, api, group, &encode).await? else {
+        return Ok(None);
+    };
+    read(header, api, frame).map(Some).map_err(|error| {
+        tracing::debug!(%error, "could not read a coordinator's response");
+        BrokerError::UnknownOutcome
+    })
+}
+
+async fn send_until_answered(
+    context: &Context,
+    api: Api,
+    group: &str,
+    encode: Encode<'_>,
+) -> Result<Option<Bytes>, BrokerError> {
     let mut attempts = Attempts::default();
     loop {
         let error = match send(context, group, encode).await {
+            // It repeats its request after some responses, so it decides when its wait has succeeded.
+            Ok(frame) if api == Api::OffsetFetch => return Ok(frame),
             Ok(frame) => {
                 context.election_wait.note_found(group);
-                return frame;
+                return Ok(frame);
             }
             Err(error) => error,
         };
-        let may_be_electing = matches!(error, BrokerError::NoLeader | BrokerError::UnknownOutcome);
-        if !may_be_electing || !attempts.wait_for_next(context, group).await {
+        let may_repeat = match error {
+            BrokerError::NoLeader => true,
+            BrokerError::UnknownOutcome => api != Api::DeleteGroups,
+            _ => false,
+        };
+        if !may_repeat || !attempts.wait_for_next(context, group).await {
             tracing::debug!(error = error.describe(), "could not ask a coordinator");
-            return None;
+            return Err(error);
         }
     }
 }

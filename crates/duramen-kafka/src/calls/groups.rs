@@ -16,7 +16,7 @@ use crate::context::Context;
 use crate::error::{code, group_code, refusal_code};
 use crate::format::RequestHeader;
 use crate::messages::*;
-use crate::relay::ask_coordinator;
+use crate::relay::{ask_coordinator, try_ask_coordinator};
 
 pub(super) fn authorize(
     context: &Context,
@@ -308,10 +308,17 @@ pub(super) async fn delete_groups(
     header: &RequestHeader,
     request: DeleteGroupsRequest,
 ) -> DeleteGroupsResponse {
-    if let [group] = &request.groups_names[..]
-        && let Some(answer) = ask_coordinator(context, header, group, &request).await
-    {
-        return answer;
+    if let [group] = &request.groups_names[..] {
+        match try_ask_coordinator(context, header, group, &request).await {
+            Ok(Some(answer)) => return answer,
+            // A second deletion would remove a share group with the same name.
+            Err(error @ BrokerError::UnknownOutcome) => {
+                let error_code = group_code(&error);
+                let results = vec![DeletableGroupResult { group_id: group.clone(), error_code }];
+                return DeleteGroupsResponse { results, ..Default::default() };
+            }
+            Ok(None) | Err(_) => {}
+        }
     }
     let mut results = Vec::with_capacity(request.groups_names.len());
     for group_id in distinct(request.groups_names, String::clone) {

@@ -50,6 +50,7 @@ async fn answer_librdkafka(
             None => (&mut answer.error_code, &mut answer.topics),
         };
         if *error_code != code::NOT_COORDINATOR {
+            context.election_wait.note_found(group);
             return answer;
         }
         // The node that was asked may have just lost the group, or not loaded it yet.
