@@ -18,6 +18,7 @@ import build
 
 HERE = Path(__file__).resolve().parent
 sys.path.append(str(HERE.parent))
+import signing  # noqa: E402
 from conftest import Cluster  # noqa: E402
 
 LOGS = build.HOME / "logs"
@@ -32,6 +33,9 @@ DELAYED = ["0089", "0102", "0113", "0118"]
 
 # These tests keep two cores busy, and stop their consumers after two minutes, so nothing runs beside them.
 ALONE = ("0174",)
+
+# These tests wait just over a session. A coordinator that has moved starts all sessions again, as in Kafka.
+UNBALANCED = {"0081-do_test_DescribeConsumerGroups"}
 
 # These tests run as the administrator of a secured cluster.
 SECURED = re.compile(r"0135|0081-do_test_(\w+Acls|UserScramCredentials)")
@@ -98,6 +102,8 @@ def run(case, logs):
     """Runs a test, and prints and returns its result."""
     started, secure = time.monotonic(), ["--secure"] if SECURED.fullmatch(case.name) else []
     cluster = Cluster(case.nodes, *case.options, *secure, port=case.port)
+    if case.name in UNBALANCED:
+        signing.run(cluster, "cluster balance --pause")
     log, settings = logs / f"{case.name}.log", logs / f"{case.name}.conf"
     client = f"bootstrap.servers={cluster.kafka}\n"
     if secure:
