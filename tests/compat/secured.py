@@ -143,14 +143,18 @@ class Servers:
         with open(self.home / "ca.pem", "a") as trusted:
             print(self.read(f"{directory}/ca.pem"), file=trusted)
 
+    def launch(self, node, mode, program=PROGRAM, options=""):
+        """Starts a node without waiting until it is ready."""
+        line = f"server --id {node} --dir data-{node} --listen {HOST}:{self.port(node, GRPC)}"
+        line += f" --seed {self.addresses(GRPC)} --log-format json --group-initial-delay-ms 0"
+        line += f" --exit-with-stdin {self.options} {options}"
+        line += f" --tls-dir certs/node-{node} --security {mode}" * (mode != "off")
+        with open(self.home / f"{node}.out", "a") as out, open(self.home / f"{node}.log", "a") as log:
+            self.processes[node] = self.spawn(line, program, stdin=subprocess.PIPE, stdout=out, stderr=log)
+
     def start(self, nodes, mode="enforce", program=PROGRAM, patience=PATIENCE, options=lambda node: ""):
         for node in nodes:
-            line = f"server --id {node} --dir data-{node} --listen {HOST}:{self.port(node, GRPC)}"
-            line += f" --seed {self.addresses(GRPC)} --log-format json --group-initial-delay-ms 0"
-            line += f" --exit-with-stdin {self.options} {options(node)}"
-            line += f" --tls-dir certs/node-{node} --security {mode}" * (mode != "off")
-            with open(self.home / f"{node}.out", "a") as out, open(self.home / f"{node}.log", "a") as log:
-                self.processes[node] = self.spawn(line, program, stdin=subprocess.PIPE, stdout=out, stderr=log)
+            self.launch(node, mode, program, options(node))
         for node in nodes:
             wait_for(lambda: self._is_ready(node, mode), self.home / f"{node}.log", patience)
 

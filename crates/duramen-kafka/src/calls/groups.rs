@@ -33,7 +33,10 @@ pub(super) fn find(context: &Context, topic: &str, partition: i32) -> Result<Top
     let found =
         context.broker.groups().group_partition(&context.session, topic, TopicId::NIL, partition);
     found.map_err(|error| match error {
-        BrokerError::Denied { .. } | BrokerError::Unauthenticated { .. } => group_code(&error),
+        BrokerError::Denied { .. }
+        | BrokerError::Unauthenticated { .. }
+        | BrokerError::SteppedAside(_)
+        | BrokerError::MetadataUnavailable { .. } => group_code(&error),
         _ => code::UNKNOWN_TOPIC_OR_PARTITION,
     })
 }

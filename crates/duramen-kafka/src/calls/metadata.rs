@@ -163,7 +163,9 @@ fn topic(
 fn unknown_code(error: &BrokerError, topic_id: TopicId) -> i16 {
     match error {
         BrokerError::Plan(_) | BrokerError::Refused(_) => admin_code(error),
-        BrokerError::NoLeader | BrokerError::SteppedAside(_) => code::LEADER_NOT_AVAILABLE,
+        BrokerError::NoLeader
+        | BrokerError::SteppedAside(_)
+        | BrokerError::MetadataUnavailable { .. } => code::LEADER_NOT_AVAILABLE,
         _ => topic_code(error, topic_id),
     }
 }

@@ -106,17 +106,11 @@ async fn fetch_offsets(
     asked: Option<Vec<OffsetFetchRequestTopic>>,
     require_stable: bool,
 ) -> OffsetFetchResponseGroup {
-    let ids = asked.as_ref().map(|topics| {
-        let ids = topics.iter().flat_map(|topic| {
-            topic.partition_indexes.iter().flat_map(|index| find(context, &topic.name, *index))
-        });
-        ids.collect()
-    });
-    let (found, error_code) =
-        match read_offsets(context, &group_id, ids.as_ref(), require_stable).await {
-            Ok(found) => (found, code::NONE),
-            Err(error) => (BTreeMap::new(), group_code(&error)),
-        };
+    let read = read_asked(context, &group_id, asked.as_deref(), require_stable).await;
+    let (found, error_code) = match read {
+        Ok(found) => (found, code::NONE),
+        Err(code) => (BTreeMap::new(), code),
+    };
     let topics = match asked {
         Some(asked) => distinct(asked, |it| it.name.clone())
             .into_iter()
@@ -141,6 +135,46 @@ async fn fetch_offsets(
         None => all_offsets(context, &found),
     };
     OffsetFetchResponseGroup { group_id, topics, error_code }
+}
+
+async fn read_asked(
+    context: &Context,
+    group: &str,
+    asked: Option<&[OffsetFetchRequestTopic]>,
+    require_stable: bool,
+) -> Result<Offsets, i16> {
+    let ids = match asked {
+        Some(topics) => Some(existing(context, topics).await?),
+        None => None,
+    };
+    let read = read_offsets(context, group, ids.as_ref(), require_stable).await;
+    read.map_err(|error| group_code(&error))
+}
+
+/// Returns the partitions that exist. Fails if this node cannot tell, because a consumer that gets no
+/// offset applies `auto.offset.reset`.
+async fn existing(
+    context: &Context,
+    topics: &[OffsetFetchRequestTopic],
+) -> Result<BTreeSet<TopicPartition>, i16> {
+    let mut ids = BTreeSet::new();
+    let mut is_fresh = false;
+    for topic in topics {
+        for index in &topic.partition_indexes {
+            let mut found = find(context, &topic.name, *index);
+            if found == Err(code::UNKNOWN_TOPIC_OR_PARTITION) && !is_fresh {
+                context.broker.metadata().refresh().await.map_err(|error| group_code(&error))?;
+                is_fresh = true;
+                found = find(context, &topic.name, *index);
+            }
+            match found {
+                Ok(id) => drop(ids.insert(id)),
+                Err(code::NOT_COORDINATOR) => return Err(code::NOT_COORDINATOR),
+                Err(_) => {}
+            }
+        }
+    }
+    Ok(ids)
 }
 
 /// The committed offsets of a group. `None` stands for one that an open transaction may change.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use duramen_boxed::boxed;
 use duramen_env::panics::lock;
 use duramen_metadata::{Command, State};
+use duramen_raft::GroupId;
 use duramen_types::{MetadataIndex, TopicId};
 use tokio::time::Instant;
 
@@ -20,6 +21,19 @@ impl LocalNode {
             Some(cause) if self.host.has_informed_peer() => Err(MetadataError::SteppedAside(cause)),
             _ => Ok(()),
         }
+    }
+
+    /// Fails while this node's copy may lack what it had before its start. After a crash, the last
+    /// entries may be applied only when a leader has confirmed them again.
+    pub fn check_metadata_is_replayed(&self) -> Result<(), MetadataError> {
+        let Some(group) = self.host.group(GroupId::Metadata) else { return Ok(()) };
+        // A new leader may have removed the last entries.
+        let end = group.end_when_opened().min(group.log_end());
+        if group.progress().borrow().applied_end >= end {
+            return Ok(());
+        }
+        let reason = "this node has not caught up since its start".to_owned();
+        Err(MetadataError::Unavailable { reason })
     }
 
     /// Waits until this node may choose the recipients of a message. Its copy may lack what was
