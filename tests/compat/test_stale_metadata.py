@@ -1,49 +1,21 @@
-"""After a power cut, a node lacks the last changes of the metadata until a leader confirms them. It must not deny them."""
+"""A node that has just started may have old metadata. It must not answer from it until it has caught up."""
 
 import contextlib
 import zlib
 
-import pytest
 from confluent_kafka import ConsumerGroupTopicPartitions, KafkaError, TopicPartition
 from confluent_kafka.admin import AdminClient
 from differential.wire import Node
 from secured import HOST, KAFKA, Servers, wait_for
 
-SHARDS = 16
+SHARD = zlib.crc32(b"readers") % 16
 
 
-def commit(servers, topic):
-    offsets = ConsumerGroupTopicPartitions("readers", [TopicPartition(topic, 0, 7)])
+def commit(servers, topic, offset):
+    offsets = ConsumerGroupTopicPartitions("readers", [TopicPartition(topic, 0, offset)])
     admin = AdminClient(servers.kafka())
     [partition] = admin.alter_consumer_group_offsets([offsets])["readers"].result().topic_partitions
     assert partition.error is None
-
-
-@pytest.fixture(scope="module")
-def servers(tmp_path_factory):
-    """Kills five nodes, and starts a majority of a group's shard, which is no majority of the metadata."""
-    with Servers(tmp_path_factory.mktemp("stale"), 5) as servers:
-        servers.start(servers.ids, "off")
-        servers.run("topic create known --partitions 1", "")
-        commit(servers, "known")
-        servers.run("cluster balance --pause", "")
-        # These files say which changes are confirmed. That is not synced, so a power cut loses it.
-        servers.stop(servers.ids)
-        servers.start(servers.ids, "off")
-        files = [servers.home / f"data-{node}/metadata/meta" for node in servers.ids]
-        earlier = {file: file.read_bytes() for file in files}
-        servers.run("topic create recent --partitions 1", "")
-        commit(servers, "recent")
-        shards = servers.json("topic describe __duramen_groups", "")["partitions"]
-        servers.started = shards[zlib.crc32(b"readers") % SHARDS]["replicas"][:2]
-        for process in servers.processes.values():
-            process.kill()
-            process.wait()
-        for file, contents in earlier.items():
-            file.write_bytes(contents)
-        for node in servers.started:
-            servers.launch(node, "off")
-        yield servers
 
 
 def call(servers, node, api, version, **fields):
@@ -57,19 +29,56 @@ def fetch_offset(servers, node, topic):
     return answer["error_code"], answer.get("topics") and answer["topics"][0]["partitions"][0]["committed_offset"]
 
 
-@pytest.fixture(scope="module")
-def coordinator(servers):
-    return wait_for(lambda: next((it for it in servers.started if fetch_offset(servers, it, "known") == (0, 7)), None))
+def shard(servers):
+    return servers.json("topic describe __duramen_groups", "")["partitions"][SHARD]
 
 
-def test_coordinator_does_not_deny_a_committed_offset(servers, coordinator):
-    assert fetch_offset(servers, coordinator, "recent") == (KafkaError.NOT_COORDINATOR, -1)
+def elected_leader(servers, earlier_epoch):
+    found = shard(servers)
+    return (found["leader_epoch"] or 0) > earlier_epoch and found["leader"]
 
 
-def test_kafka_does_not_deny_a_topic(servers, coordinator):
-    [topic] = call(servers, coordinator, "Metadata", 4, topics=[{"name": "recent"}], allow_auto_topic_creation=False)["topics"]
-    assert topic["error_code"] == KafkaError.LEADER_NOT_AVAILABLE
+def cut_power_after_changes(servers):
+    """Returns the last epoch of the shard."""
+    # These files say which changes are confirmed. That is not synced, so a power cut loses it.
+    servers.stop(servers.ids)
+    servers.start(servers.ids, "off")
+    files = [servers.home / f"data-{node}/metadata/meta" for node in servers.ids]
+    earlier = {file: file.read_bytes() for file in files}
+    servers.run("topic delete again --yes", "")
+    for topic in ["recent", "again"]:
+        servers.run(f"topic create {topic} --partitions 1", "")
+        commit(servers, topic, 7)
+    epoch = shard(servers)["leader_epoch"]
+    for process in servers.processes.values():
+        process.kill()
+        process.wait()
+    for file, contents in earlier.items():
+        file.write_bytes(contents)
+    return epoch
 
 
-def test_api_does_not_deny_a_topic(servers, coordinator):
-    assert servers.page(coordinator, "/v1/topics/recent", tls=False)[0] == 503
+def test_node_answers_for_new_topics_only_after_it_has_caught_up(tmp_path, subtests):
+    with Servers(tmp_path, 5) as servers:
+        servers.start(servers.ids, "off")
+        servers.run("cluster balance --pause", "")
+        servers.run("topic create again --partitions 1", "")
+        commit(servers, "again", 900)
+        # They are a majority of the shard, but not of the metadata.
+        first = shard(servers)["replicas"][:2]
+        epoch = cut_power_after_changes(servers)
+        for node in first:
+            servers.launch(node, "off")
+        leader = wait_for(lambda: elected_leader(servers, epoch))
+        # A new leader refuses the first calls anyway, until it has loaded the shard.
+        rounds = [[fetch_offset(servers, leader, it) for it in ["recent", "again"]] for _ in range(300)]
+        for topic, answers in zip(["recent", "again"], zip(*rounds, strict=True), strict=True):
+            with subtests.test(topic):
+                assert set(answers) == {(KafkaError.NOT_COORDINATOR, -1)}
+        with subtests.test("Kafka"):
+            [topic] = call(servers, leader, "Metadata", 4, topics=[{"name": "recent"}], allow_auto_topic_creation=False)["topics"]
+            assert topic["error_code"] == KafkaError.LEADER_NOT_AVAILABLE
+        assert servers.page(leader, "/v1/topics/recent", tls=False)[0] == 503
+        servers.start([it for it in servers.ids if it not in first], "off")
+        for topic in ["recent", "again"]:
+            wait_for(lambda topic=topic: (0, 7) in [fetch_offset(servers, it, topic) for it in servers.ids])

@@ -84,6 +84,8 @@ pub struct LocalNode {
     /// Whether the copy of the metadata includes everything that earlier processes of this node
     /// did.
     pub(crate) is_fresh: AtomicBool,
+    /// Whether the copy of the metadata has been current at some time since the start.
+    has_caught_up: AtomicBool,
     pub(crate) registered: AtomicBool,
     /// The nodes of metadata learners that are not registered yet. Only the node that added a
     /// learner knows this.
@@ -136,6 +138,7 @@ impl LocalNode {
             replicas: LocalReplicas::default(),
             swept: watch::Sender::new(MetadataIndex::ZERO),
             is_fresh: AtomicBool::new(false),
+            has_caught_up: AtomicBool::new(false),
             registered: AtomicBool::new(false),
             joining: Mutex::new(BTreeMap::new()),
             silence: peers::Silence::default(),

@@ -84,6 +84,8 @@ pub(crate) fn find(local: &ServingNode, shard: PartitionId) -> Result<Arc<Shard>
     let handle = local.led(&found)?;
     // An isolated coordinator would return outdated offsets.
     handle.group.read_lease().ok_or(BrokerError::NoLeader)?;
+    // With old metadata, a topic's name could stand for a deleted topic, and hide its offsets.
+    local.check_metadata_has_caught_up().map_err(|_| BrokerError::NoLeader)?;
     let shard = Shard::of(&handle).filter(|shard| shard.term().is_some());
     shard.map(Arc::clone).ok_or(BrokerError::NoLeader)
 }

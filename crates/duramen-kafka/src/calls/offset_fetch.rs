@@ -143,31 +143,21 @@ async fn read_asked(
     asked: Option<&[OffsetFetchRequestTopic]>,
     require_stable: bool,
 ) -> Result<Offsets, i16> {
-    let ids = match asked {
-        Some(topics) => Some(existing(context, topics).await?),
-        None => None,
-    };
+    let ids = asked.map(|topics| existing(context, topics)).transpose()?;
     let read = read_offsets(context, group, ids.as_ref(), require_stable).await;
     read.map_err(|error| group_code(&error))
 }
 
 /// Returns the partitions that exist. Fails if this node cannot tell, because a consumer that gets no
 /// offset applies `auto.offset.reset`.
-async fn existing(
+fn existing(
     context: &Context,
     topics: &[OffsetFetchRequestTopic],
 ) -> Result<BTreeSet<TopicPartition>, i16> {
     let mut ids = BTreeSet::new();
-    let mut is_fresh = false;
     for topic in topics {
         for index in &topic.partition_indexes {
-            let mut found = find(context, &topic.name, *index);
-            if found == Err(code::UNKNOWN_TOPIC_OR_PARTITION) && !is_fresh {
-                context.broker.metadata().refresh().await.map_err(|error| group_code(&error))?;
-                is_fresh = true;
-                found = find(context, &topic.name, *index);
-            }
-            match found {
+            match find(context, &topic.name, *index) {
                 Ok(id) => drop(ids.insert(id)),
                 Err(code::NOT_COORDINATOR) => return Err(code::NOT_COORDINATOR),
                 Err(_) => {}

@@ -1,5 +1,6 @@
 //! Brings the node's copy of the metadata up to date: a linearizable read.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use duramen_boxed::boxed;
@@ -23,17 +24,24 @@ impl LocalNode {
         }
     }
 
-    /// Fails while this node's copy may lack what it had before its start. After a crash, the last
-    /// entries may be applied only when a leader has confirmed them again.
-    pub fn check_metadata_is_replayed(&self) -> Result<(), MetadataError> {
-        let Some(group) = self.host.group(GroupId::Metadata) else { return Ok(()) };
-        // A new leader may have removed the last entries.
-        let end = group.end_when_opened().min(group.log_end());
-        if group.progress().borrow().applied_end >= end {
+    /// Fails until this node's copy has been current once since its start. Before that, it lacks the
+    /// changes of its downtime, and after a crash also its last ones.
+    pub fn check_metadata_has_caught_up(&self) -> Result<(), MetadataError> {
+        if self.has_caught_up.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let reason = "this node has not caught up since its start".to_owned();
-        Err(MetadataError::Unavailable { reason })
+        if self.host.metadata_as_of().is_none() && !self.has_applied_all_of_the_leader() {
+            let reason = "this node has not caught up since its start".to_owned();
+            return Err(MetadataError::Unavailable { reason });
+        }
+        self.has_caught_up.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn has_applied_all_of_the_leader(&self) -> bool {
+        let Some(group) = self.host.group(GroupId::Metadata) else { return false };
+        group.has_serving_leader()
+            && group.progress().borrow().applied_end >= group.leader_commit_end()
     }
 
     /// Waits until this node may choose the recipients of a message. Its copy may lack what was

@@ -47,11 +47,11 @@ impl ServingNode {
         let short = || name.chars().take(limits::SHOWN_NAME_CHARS).collect();
         let Some(topic) = topic.cloned() else {
             self.check_metadata_is_current()?;
-            self.check_metadata_is_replayed()?;
+            self.check_metadata_has_caught_up()?;
             return Err(BrokerError::UnknownTopic { name: short() });
         };
         if !id.is_nil() && topic.id != id {
-            self.check_metadata_is_replayed()?;
+            self.check_metadata_has_caught_up()?;
             return Err(BrokerError::TopicReplaced { name: short(), current: topic.id });
         }
         Ok(topic)
@@ -66,7 +66,7 @@ impl ServingNode {
     ) -> Result<ResolvedPartition, BrokerError> {
         let topic = self.find_topic(name, id)?;
         if topic.partition(partition).is_none() {
-            self.check_metadata_is_replayed()?;
+            self.check_metadata_has_caught_up()?;
             let (name, partitions) = (topic.name.clone(), topic.partitions.len());
             return Err(BrokerError::UnknownPartition { name, partition, partitions });
         }
