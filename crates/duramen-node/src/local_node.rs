@@ -14,7 +14,7 @@ mod write_rate;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
 use duramen_env::Env;
 use duramen_env::panics::poisoned;
@@ -22,7 +22,7 @@ use duramen_log::LogOptions;
 use duramen_metadata::{Node, State, Topic};
 use duramen_net::Places;
 use duramen_raft::{Clocks, FailStop, GroupId, RaftHost, Sickness};
-use duramen_types::{MetadataIndex, NodeId, Offset, ReplicaId, TopicPartition};
+use duramen_types::{LogIndex, MetadataIndex, NodeId, Offset, ReplicaId, TopicPartition};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -86,6 +86,8 @@ pub struct LocalNode {
     pub(crate) is_fresh: AtomicBool,
     /// Whether the copy of the metadata has been current at some time since the start.
     has_caught_up: AtomicBool,
+    /// The end of the committed metadata when a check of `has_caught_up` first found a leader.
+    first_commit_end: OnceLock<LogIndex>,
     pub(crate) registered: AtomicBool,
     /// The nodes of metadata learners that are not registered yet. Only the node that added a
     /// learner knows this.
@@ -139,6 +141,7 @@ impl LocalNode {
             swept: watch::Sender::new(MetadataIndex::ZERO),
             is_fresh: AtomicBool::new(false),
             has_caught_up: AtomicBool::new(false),
+            first_commit_end: OnceLock::new(),
             registered: AtomicBool::new(false),
             joining: Mutex::new(BTreeMap::new()),
             silence: peers::Silence::default(),

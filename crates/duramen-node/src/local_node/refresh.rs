@@ -30,7 +30,7 @@ impl LocalNode {
         if self.has_caught_up.load(Ordering::Relaxed) {
             return Ok(());
         }
-        if self.host.metadata_as_of().is_none() && !self.has_applied_all_of_the_leader() {
+        if self.host.metadata_as_of().is_none() && !self.has_reached_first_commit() {
             let reason = "this node has not caught up since its start".to_owned();
             return Err(MetadataError::Unavailable { reason });
         }
@@ -38,10 +38,14 @@ impl LocalNode {
         Ok(())
     }
 
-    fn has_applied_all_of_the_leader(&self) -> bool {
+    /// Compares with the first commit index that it has seen, because a busy leader stays ahead.
+    fn has_reached_first_commit(&self) -> bool {
         let Some(group) = self.host.group(GroupId::Metadata) else { return false };
-        group.has_serving_leader()
-            && group.progress().borrow().applied_end >= group.leader_commit_end()
+        if group.has_serving_leader() {
+            self.first_commit_end.get_or_init(|| group.leader_commit_end());
+        }
+        let applied_end = group.progress().borrow().applied_end;
+        self.first_commit_end.get().is_some_and(|end| applied_end >= *end)
     }
 
     /// Waits until this node may choose the recipients of a message. Its copy may lack what was
