@@ -247,6 +247,7 @@ impl Groups {
                 list.is_electing |= is_electing(local, shard.id);
                 continue;
             };
+            list.is_electing |= local.check_metadata_has_caught_up().is_err();
             list.shards.push(shard.id);
             let phases = shard.with_lead(term, |_, lead| lead.classic.phases()).unwrap_or_default();
             let state = shard.state();
