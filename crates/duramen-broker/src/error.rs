@@ -109,7 +109,7 @@ pub enum BrokerError {
     )]
     TimeUnknown,
     /// The metadata group is not available.
-    #[error("could not change the metadata: {reason}")]
+    #[error("could not use the metadata: {reason}")]
     MetadataUnavailable {
         /// The reason.
         reason: String,

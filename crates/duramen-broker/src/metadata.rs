@@ -40,6 +40,14 @@ impl Metadata {
         Ok(self.gate.local()?.check_metadata_is_current()?)
     }
 
+    /// Checks that this node may say that something does not exist.
+    ///
+    /// # Errors
+    /// [`BrokerError::MetadataUnavailable`] until its copy has been current once since its start.
+    pub fn check_has_caught_up(&self) -> Result<(), BrokerError> {
+        Ok(self.gate.local()?.check_metadata_has_caught_up()?)
+    }
+
     /// Waits until this node may choose the recipients of a message. Read the routes only afterwards.
     ///
     /// # Errors

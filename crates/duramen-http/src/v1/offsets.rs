@@ -44,8 +44,13 @@ pub(super) type Offsets = BTreeMap<u32, Located>;
 
 impl Context {
     pub(super) fn topic(&self, name: &str) -> Reply<Arc<Topic>> {
-        let unknown = || BrokerError::UnknownTopic { name: name.to_owned() }.into();
-        self.broker.queues().known_topic(&self.session, name)?.ok_or_else(unknown)
+        // This comes first, because the node may catch up just after the look-up.
+        let caught_up = self.broker.metadata().check_has_caught_up();
+        if let Some(topic) = self.broker.queues().known_topic(&self.session, name)? {
+            return Ok(topic);
+        }
+        caught_up?;
+        Err(BrokerError::UnknownTopic { name: name.to_owned() }.into())
     }
 
     /// Returns the position in the partitions whose leaders answer.
