@@ -14,7 +14,8 @@ import pytest
 import signing
 from confluent_kafka.admin import AdminClient
 from conftest import Cluster
-from differential.wire import Node
+from differential import newer_messages
+from differential.wire import Node, encode
 from old_data.full_state import kafka
 from old_data.nodes import Nodes
 from old_data.tiered_state import TIER
@@ -175,18 +176,6 @@ def test_admin_client_does_not_notice_a_frozen_coordinator(servers):
         assert list(threads.map(offsets, admins, ["frozen"] * 2)) == [[1], [1]]
 
 
-def test_admin_client_waits_while_the_coordinator_lacks_a_majority_below_level_14(old_nodes):
-    admin = AdminClient(kafka(old_nodes))
-    assert set_offset(admin, "lapsed", 1) is None
-    leader = coordinator(kafka(old_nodes), "lapsed")
-    first, second = (it.pid for node, it in old_nodes.processes.items() if node != leader)
-    with frozen(first), frozen(second), pytest.raises(ck.KafkaException, match="COORDINATOR_LOAD_IN_PROGRESS"):
-        while True:
-            asked = time.monotonic()
-            assert offsets(admin, "lapsed") == [1]
-    assert time.monotonic() - asked > 0.2
-
-
 def connect_as(software, address):
     node = Node(address)
     node.call("ApiVersions", 3, client_software_name=software, client_software_version="1")
@@ -196,6 +185,34 @@ def connect_as(software, address):
 def call_as(software, address, api, **fields):
     with connect_as(software, address) as node:
         return node.call(api, 0, **fields)
+
+
+def test_reads_wait_while_the_coordinator_lacks_a_majority_below_level_14(old_nodes):
+    """The connections ask without a pause, so that the lease ends in the middle of a request."""
+    assert set_offset(AdminClient(kafka(old_nodes)), "lapsed", 1) is None
+    leader = coordinator(kafka(old_nodes), "lapsed")
+    first, second = (it.pid for node, it in old_nodes.processes.items() if node != leader)
+    questions = 2 * [
+        encode("OffsetFetch", 2, {"group_id": "lapsed", "topics": None}),
+        # The node spends most of its time with this one after it has found itself to be the coordinator.
+        encode("OffsetFetch", 2, {"group_id": "lapsed", "topics": [{"name": "polled", "partition_indexes": [0] * 2000}]}),
+        encode("DescribeGroups", 0, {"groups": ["lapsed"]}),
+        newer_messages.encode("ConsumerGroupDescribe", 0, {"group_ids": ["lapsed"], "include_authorized_operations": False}),
+    ]
+    deadline = time.monotonic() + PATIENCE
+
+    def time_first_failure(node, question, usual):
+        while (asked := time.monotonic()) < deadline:
+            if node.exchange(question) != usual:
+                return time.monotonic() - asked
+        pytest.fail("the coordinator kept answering without a majority")
+
+    with contextlib.ExitStack() as stack:
+        nodes = [stack.enter_context(connect_as("librdkafka", old_nodes.address("kafka", leader))) for _ in questions]
+        answers = list(map(Node.exchange, nodes, questions, strict=True))
+        with frozen(first), frozen(second), ThreadPoolExecutor(len(nodes)) as threads:
+            waits = list(threads.map(time_first_failure, nodes, questions, answers))
+    assert min(waits) > 0.2, waits
 
 
 @pytest.mark.parametrize(("software", "served"), [("librdkafka", 3), ("apache-kafka-java", 1)])

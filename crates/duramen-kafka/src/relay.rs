@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use bytes::{Buf as _, Bytes};
 use duramen_broker::{BrokerError, Relay, Session};
 use duramen_env::Rope;
+use duramen_metadata::PlanError;
 use duramen_net::Account;
 use duramen_net::limits::UNCOUNTED_BYTES;
 use futures::future::BoxFuture;
@@ -19,8 +20,38 @@ use crate::context::Context;
 use crate::format::{self, DecodeError, RequestHeader, Wire};
 use crate::{calls, limits};
 
-/// Returns the response of the group's coordinator, if that is another node. It waits for an election.
-/// After `None`, the caller answers as it would for any client.
+/// Answers a request of librdkafka that only reads, here or at the group's coordinator. The request is
+/// repeated during an election, also if a node loses the group while it answers.
+pub(crate) async fn read_at_coordinator<R: Wire, F: Future<Output = R>>(
+    context: &Context,
+    header: &RequestHeader,
+    group: &str,
+    request: &(impl Wire + Sync),
+    answer_here: impl Fn() -> F,
+    lacks_coordinator: fn(&R) -> bool,
+) -> R {
+    let mut attempts = Attempts::default();
+    loop {
+        let relayed = send(context, header, group, request).await;
+        // Another node has the group, and cannot be asked. A wait would only delay a consumer's move.
+        let is_out_of_reach =
+            matches!(relayed, Err(BrokerError::Plan(PlanError::LevelTooLow { .. })));
+        let answer = match relayed {
+            Ok(Some(answer)) => answer,
+            Ok(None) | Err(_) => answer_here().await,
+        };
+        if !lacks_coordinator(&answer) {
+            context.election_wait.note_found(group);
+            return answer;
+        }
+        if is_out_of_reach || !attempts.wait_for_next(context, group).await {
+            return answer;
+        }
+    }
+}
+
+/// Returns the response of the group's coordinator to a change, if that is another node. It waits for
+/// an election. After `None`, the caller answers as it would for any client.
 pub(crate) async fn ask_coordinator<R: Wire>(
     context: &Context,
     header: &RequestHeader,
@@ -40,37 +71,18 @@ pub(crate) async fn try_ask_coordinator<R: Wire>(
     if !context.is_librdkafka.load(Ordering::Relaxed) && !context.is_relayed {
         return Ok(None);
     }
-    let Some(api) = Api::from_key(header.api) else { return Ok(None) };
-    let encode = || without_length(format::request(header, api, request));
-    let Some(frame) = send_until_answered(context, api, group, &encode).await? else {
-        return Ok(None);
-    };
-    read(header, api, frame).map(Some).map_err(|error| {
-        tracing::debug!(%error, "could not read a coordinator's response");
-        BrokerError::UnknownOutcome
-    })
-}
-
-async fn send_until_answered(
-    context: &Context,
-    api: Api,
-    group: &str,
-    encode: Encode<'_>,
-) -> Result<Option<Bytes>, BrokerError> {
     let mut attempts = Attempts::default();
     loop {
-        let error = match send(context, group, encode).await {
-            // It repeats its request after some responses, so it decides when its wait has succeeded.
-            Ok(frame) if api == Api::OffsetFetch => return Ok(frame),
-            Ok(frame) => {
+        let error = match send(context, header, group, request).await {
+            Ok(answer) => {
                 context.election_wait.note_found(group);
-                return Ok(frame);
+                return Ok(answer);
             }
             Err(error) => error,
         };
         let may_repeat = match error {
             BrokerError::NoLeader => true,
-            BrokerError::UnknownOutcome => api != Api::DeleteGroups,
+            BrokerError::UnknownOutcome => Api::from_key(header.api) != Some(Api::DeleteGroups),
             _ => false,
         };
         if !may_repeat || !attempts.wait_for_next(context, group).await {
@@ -80,12 +92,13 @@ async fn send_until_answered(
     }
 }
 
-/// Returns `None` if this node should answer.
-async fn send(
+/// Sends a request once. Returns `None` if this node should answer.
+async fn send<R: Wire>(
     context: &Context,
+    header: &RequestHeader,
     group: &str,
-    encode: Encode<'_>,
-) -> Result<Option<Bytes>, BrokerError> {
+    request: &(impl Wire + Sync),
+) -> Result<Option<R>, BrokerError> {
     let session = &context.session;
     let Some(node) = context.broker.groups().other_coordinator(session, group).await? else {
         return Ok(None);
@@ -93,22 +106,25 @@ async fn send(
     if context.is_relayed {
         return Ok(None);
     }
-    context.broker.peers().relay_kafka(session, node, encode()).await.map(Some)
+    let Some(api) = Api::from_key(header.api) else { return Ok(None) };
+    let question = without_length(format::request(header, api, request));
+    let frame = context.broker.peers().relay_kafka(session, node, question).await?;
+    read(header, api, frame).map(Some).map_err(|error| {
+        tracing::debug!(%error, "could not read a coordinator's response");
+        BrokerError::UnknownOutcome
+    })
 }
-
-/// Encodes a request. Most requests reach the coordinator directly, and do not need it.
-type Encode<'a> = &'a (dyn Fn() -> Bytes + Sync);
 
 /// The attempts of one request to reach its coordinator.
 #[derive(Debug, Default)]
-pub(crate) struct Attempts {
+struct Attempts {
     /// The wait counts from here, because the first attempt may have waited for a frozen node.
     first_failure: Option<Instant>,
 }
 
 impl Attempts {
     /// Pauses after a failed attempt. Returns `false` at once if the request should give up.
-    pub(crate) async fn wait_for_next(&mut self, context: &Context, group: &str) -> bool {
+    async fn wait_for_next(&mut self, context: &Context, group: &str) -> bool {
         let now = Instant::now();
         let since = *self.first_failure.get_or_insert(now);
         if context.broker.is_cut_off() || !context.election_wait.continues(group, since, now) {
@@ -123,8 +139,8 @@ fn read<R: Wire>(header: &RequestHeader, api: Api, frame: Bytes) -> Result<R, De
     R::read(&mut format::read_response(header, api, frame)?)
 }
 
-/// Answers the requests that other nodes pass to this one. They wait while it loads the group, but
-/// none is passed on again.
+/// Answers the requests that other nodes pass to this one. Changes wait while it loads the group,
+/// but none is passed on again.
 #[derive(Debug)]
 pub(crate) struct Relayed(Context);
 

@@ -55,17 +55,21 @@ class Node:
 
     def call(self, api, version, **fields):
         write, read = (encode, decode) if f"{api}Request" in MESSAGES else (newer_messages.encode, newer_messages.decode)
+        response = self.exchange(write(api, version, fields))
+        return read(api, version, response) if response else CLOSED
+
+    def exchange(self, request):
+        """Returns the encoded response, which is empty if the node has closed the connection."""
         try:
             self.socket = self.socket or socket.create_connection(self.address, timeout=90)
-            self.socket.sendall(write(api, version, fields))
+            self.socket.sendall(request)
             with self.socket.makefile("rb") as stream:
                 response = stream.read(int.from_bytes(stream.read(4)))
         except ConnectionError:
             response = b""
         if not response:
             self.close()
-            return CLOSED
-        return read(api, version, response)
+        return response
 
 
 def varint(number):

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use duramen_auth::Resource;
 use duramen_broker::{
@@ -24,7 +25,7 @@ use crate::format::RequestHeader;
 use crate::limits;
 use crate::messages::*;
 use crate::pattern::without_quotations;
-use crate::relay::ask_coordinator;
+use crate::relay::read_at_coordinator;
 
 /// Special values of the epoch in a request.
 const JOINS: i32 = 0;
@@ -160,10 +161,23 @@ pub(super) async fn describe(
     request: ConsumerGroupDescribeRequest,
 ) -> ConsumerGroupDescribeResponse {
     if let [group] = &request.group_ids[..]
-        && let Some(answer) = ask_coordinator(context, header, group, &request).await
+        && context.is_librdkafka.load(Ordering::Relaxed)
     {
-        return answer;
+        let here = || describe_here(context, request.clone());
+        return read_at_coordinator(context, header, group, &request, here, lacks_coordinator)
+            .await;
     }
+    describe_here(context, request).await
+}
+
+fn lacks_coordinator(answer: &ConsumerGroupDescribeResponse) -> bool {
+    answer.groups.iter().any(|group| group.error_code == code::NOT_COORDINATOR)
+}
+
+async fn describe_here(
+    context: &Context,
+    request: ConsumerGroupDescribeRequest,
+) -> ConsumerGroupDescribeResponse {
     let group_ids = distinct(request.group_ids, String::clone);
     let mut groups = Vec::with_capacity(group_ids.len());
     for group_id in group_ids {

@@ -1,6 +1,7 @@
 //! `OffsetCommit`, `OffsetDelete`, and the calls that list, describe and delete groups.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use duramen_auth::{Operation, Resource};
@@ -16,7 +17,7 @@ use crate::context::Context;
 use crate::error::{code, group_code, refusal_code};
 use crate::format::RequestHeader;
 use crate::messages::*;
-use crate::relay::{ask_coordinator, try_ask_coordinator};
+use crate::relay::{ask_coordinator, read_at_coordinator, try_ask_coordinator};
 
 pub(super) fn authorize(
     context: &Context,
@@ -221,10 +222,24 @@ pub(super) async fn describe_groups(
     request: DescribeGroupsRequest,
 ) -> DescribeGroupsResponse {
     if let [group] = &request.groups[..]
-        && let Some(answer) = ask_coordinator(context, header, group, &request).await
+        && context.is_librdkafka.load(Ordering::Relaxed)
     {
-        return answer;
+        let here = || describe_here(context, header, request.clone());
+        return read_at_coordinator(context, header, group, &request, here, lacks_coordinator)
+            .await;
     }
+    describe_here(context, header, request).await
+}
+
+fn lacks_coordinator(answer: &DescribeGroupsResponse) -> bool {
+    answer.groups.iter().any(|group| group.error_code == code::NOT_COORDINATOR)
+}
+
+async fn describe_here(
+    context: &Context,
+    header: &RequestHeader,
+    request: DescribeGroupsRequest,
+) -> DescribeGroupsResponse {
     let group_ids = distinct(request.groups, String::clone);
     let mut groups = Vec::with_capacity(group_ids.len());
     for group_id in group_ids {

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use duramen_auth::{Operation, Resource};
 use duramen_broker::BrokerError;
 use duramen_group::{CommittedOffset, GroupName};
-use duramen_types::{FeatureLevel, TopicPartition};
+use duramen_types::TopicPartition;
 use tokio::task::coop::consume_budget;
 
 use super::groups::{authorize, find};
@@ -15,7 +15,7 @@ use crate::context::Context;
 use crate::error::{code, group_code};
 use crate::format::{RequestHeader, signed};
 use crate::messages::*;
-use crate::relay::{Attempts, ask_coordinator};
+use crate::relay::read_at_coordinator;
 
 pub(super) async fn offset_fetch(
     context: &Context,
@@ -38,34 +38,28 @@ async fn answer_librdkafka(
         Some(only) => (&only.group_id, &only.topics),
         None => (&request.group_id, &request.topics),
     };
-    let mut attempts = Attempts::default();
-    loop {
-        let mut answer: OffsetFetchResponse =
-            match ask_coordinator(context, header, group, &request).await {
-                Some(answer) => answer,
-                None => answer_here(context, header, request.clone()).await,
-            };
-        let (error_code, topics) = match answer.groups.first_mut() {
-            Some(only) => (&mut only.error_code, &mut only.topics),
-            None => (&mut answer.error_code, &mut answer.topics),
-        };
-        if *error_code != code::NOT_COORDINATOR {
-            context.election_wait.note_found(group);
-            return answer;
-        }
-        // The node that was asked may have just lost the group, or not loaded it yet.
-        let can_relay = context.broker.metadata().level() >= FeatureLevel::FOURTEEN;
-        if can_relay && attempts.wait_for_next(context, group).await {
-            continue;
-        }
-        // A consumer needs the true code to leave this node, and always names its partitions.
-        if asked.is_some() {
-            make_librdkafka_retry(topics);
-        } else {
-            *error_code = code::COORDINATOR_LOADING;
-        }
+    let here = || answer_here(context, header, request.clone());
+    let mut answer =
+        read_at_coordinator(context, header, group, &request, here, lacks_coordinator).await;
+    if !lacks_coordinator(&answer) {
         return answer;
     }
+    let (error_code, topics) = match answer.groups.first_mut() {
+        Some(only) => (&mut only.error_code, &mut only.topics),
+        None => (&mut answer.error_code, &mut answer.topics),
+    };
+    // A consumer needs the true code to leave this node, and always names its partitions.
+    if asked.is_some() {
+        make_librdkafka_retry(topics);
+    } else {
+        *error_code = code::COORDINATOR_LOADING;
+    }
+    answer
+}
+
+fn lacks_coordinator(answer: &OffsetFetchResponse) -> bool {
+    let error_code = answer.groups.first().map_or(answer.error_code, |only| only.error_code);
+    error_code == code::NOT_COORDINATOR
 }
 
 /// After `NOT_COORDINATOR`, librdkafka finds the new coordinator, but asks it only if an offset was
