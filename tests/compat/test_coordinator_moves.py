@@ -15,7 +15,7 @@ import signing
 from confluent_kafka.admin import AdminClient
 from conftest import Cluster
 from differential import newer_messages
-from differential.wire import Node, encode
+from differential.wire import Node, decode, encode
 from old_data.full_state import kafka
 from old_data.nodes import Nodes
 from old_data.tiered_state import TIER
@@ -210,9 +210,10 @@ def test_reads_wait_while_the_coordinator_lacks_a_majority_below_level_14(old_no
     with contextlib.ExitStack() as stack:
         nodes = [stack.enter_context(connect_as("librdkafka", old_nodes.address("kafka", leader))) for _ in questions]
         answers = list(map(Node.exchange, nodes, questions, strict=True))
+        assert decode("OffsetFetch", 2, answers[0])["error_code"] == 0
         with frozen(first), frozen(second), ThreadPoolExecutor(len(nodes)) as threads:
             waits = list(threads.map(time_first_failure, nodes, questions, answers))
-    assert min(waits) > 0.2, waits
+    assert min(waits) > 0.5, waits
 
 
 @pytest.mark.parametrize(("software", "served"), [("librdkafka", 3), ("apache-kafka-java", 1)])

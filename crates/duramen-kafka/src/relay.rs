@@ -33,6 +33,11 @@ pub(crate) async fn read_at_coordinator<R: Wire, F: Future<Output = R>>(
     let mut attempts = Attempts::default();
     loop {
         let relayed = send(context, header, group, request).await;
+        let is_election =
+            matches!(relayed, Err(BrokerError::NoLeader | BrokerError::UnknownOutcome));
+        if is_election && attempts.wait_for_next(context, group).await {
+            continue;
+        }
         // Another node has the group, and cannot be asked. A wait would only delay a consumer's move.
         let is_out_of_reach =
             matches!(relayed, Err(BrokerError::Plan(PlanError::LevelTooLow { .. })));
@@ -61,7 +66,8 @@ pub(crate) async fn ask_coordinator<R: Wire>(
     try_ask_coordinator(context, header, group, request).await.unwrap_or_default()
 }
 
-/// Like [`ask_coordinator`]. After [`BrokerError::UnknownOutcome`], the request may have been executed.
+/// Like [`ask_coordinator`]. After [`BrokerError::UnknownOutcome`] and [`BrokerError::UnexpectedAnswer`],
+/// the request may have been executed.
 pub(crate) async fn try_ask_coordinator<R: Wire>(
     context: &Context,
     header: &RequestHeader,
@@ -111,7 +117,7 @@ async fn send<R: Wire>(
     let frame = context.broker.peers().relay_kafka(session, node, question).await?;
     read(header, api, frame).map(Some).map_err(|error| {
         tracing::debug!(%error, "could not read a coordinator's response");
-        BrokerError::UnknownOutcome
+        BrokerError::UnexpectedAnswer
     })
 }
 

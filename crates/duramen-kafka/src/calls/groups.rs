@@ -330,8 +330,8 @@ pub(super) async fn delete_groups(
         match try_ask_coordinator(context, header, group, &request).await {
             Ok(Some(answer)) => return answer,
             // A second deletion would remove a share group with the same name.
-            Err(error @ BrokerError::UnknownOutcome) => {
-                let error_code = group_code(&error);
+            Err(BrokerError::UnknownOutcome | BrokerError::UnexpectedAnswer) => {
+                let error_code = code::NOT_COORDINATOR;
                 let results = vec![DeletableGroupResult { group_id: group.clone(), error_code }];
                 return DeleteGroupsResponse { results, ..Default::default() };
             }
