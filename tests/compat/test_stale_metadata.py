@@ -78,6 +78,7 @@ def test_node_answers_for_new_topics_only_after_it_has_caught_up(tmp_path, subte
         with subtests.test("Kafka"):
             [topic] = call(servers, leader, "Metadata", 4, topics=[{"name": "recent"}], allow_auto_topic_creation=False)["topics"]
             assert topic["error_code"] == KafkaError.LEADER_NOT_AVAILABLE
+            assert call(servers, leader, "ListGroups", 0)["error_code"] == KafkaError.COORDINATOR_LOAD_IN_PROGRESS
         for path in ["", "/records", "/groups", "/queues"]:
             assert servers.page(leader, f"/v1/topics/recent{path}", tls=False)[0] == 503, path
         servers.start([it for it in servers.ids if it not in first], "off")

@@ -63,8 +63,9 @@ pub(super) async fn get(
     session.authorize(Operation::Read, Resource::Topic(name))?;
     let _slot = context.shared.start_read(session.name())?;
     let group = Box::pin(groups::describe(&context, &question.group)).await?;
+    let caught_up = broker.metadata().check_has_caught_up();
     let finding = match broker.queues().known_topic(session, name)? {
-        None => Finding::UnknownTopic,
+        None => caught_up.map(|()| Finding::UnknownTopic)?,
         Some(topic) => match Box::pin(find(&context, &topic, &question, group.as_ref())).await {
             Err(error) if error.is_without_leader() => Finding::NoLeader(error.body.text),
             found => found?,

@@ -13,7 +13,7 @@ pub enum MetadataError {
     #[error("this node is shutting down")]
     ShuttingDown,
     /// The metadata group is not available.
-    #[error("could not change the metadata: {reason}")]
+    #[error("could not use the metadata: {reason}")]
     Unavailable {
         /// The reason.
         reason: String,
