@@ -274,7 +274,8 @@ def test_batch_deletion_continues_without_a_partition_but_does_not_end(request, 
     now = datetime.now(UTC)
     for partition in range(3):
         produce_at(cluster, name, now - HOUR, 10, "--partition", str(partition))
-    with bus_client(cluster.nodes[leaders[0] % 3 + 1]["servicebus"]) as client, client.get_queue_receiver(name) as receiver:
+    # The node waits 25 s for the partition.
+    with bus_client(cluster.nodes[leaders[0] % 3 + 1]["servicebus"], try_timeout=60) as client, client.get_queue_receiver(name) as receiver:
         with frozen(cluster.nodes[leaders[0]]["pid"]):
             assert delete_batch(receiver, 500, now) == (200, 20)
             assert delete_batch(receiver, 500, now) == (503, None)
