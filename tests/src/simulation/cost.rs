@@ -26,7 +26,7 @@ pub(super) const EXCESS_FOR: Duration = Duration::from_secs(12);
 /// The active segment, the oldest one, and one that is being trimmed.
 const SEGMENTS_BYTES: u64 = 3 * 131_072;
 
-/// What a node is sent each second besides entries: beats, commits, headers and forwarded calls.
+/// What a node is sent each second besides appends: beats, commits and forwarded calls.
 const OVERHEAD_BYTES_PER_SECOND: u64 = 20_000;
 
 /// Each node gets the payload once. Moves, replaced replicas and lost connections repeat some.

@@ -12,6 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use duramen_env::witness::ReplicaEvent;
 use duramen_types::{LogIndex, NodeId, PartitionId, ReplicaId, Term, TopicId};
 
+/// What an append of one entry needs on the wire besides its payload. It can exceed a small payload.
+const APPEND_HEADER_BYTES: u64 = 150;
+
 /// Number of acknowledged entries per replica whose terms are remembered.
 const POINTS_KEPT: usize = 64;
 
@@ -35,7 +38,7 @@ pub(super) struct Witness {
     /// [`Witness::take_synced_leader`].
     leader_synced: Option<NodeId>,
     openings: u64,
-    /// The bytes of entries that each node has appended as a follower.
+    /// The bytes of entries that each node has appended as a follower, with the headers of the appends.
     pub(super) received: BTreeMap<NodeId, u64>,
     /// The nodes that have opened a replica of a partition since their last start.
     pub(super) with_open_partitions: BTreeSet<NodeId>,
@@ -146,7 +149,7 @@ impl Witness {
             }
             ReplicaEvent::Received { bytes } => {
                 if let Some(node) = book.node {
-                    *self.received.entry(node).or_default() += bytes as u64;
+                    *self.received.entry(node).or_default() += bytes as u64 + APPEND_HEADER_BYTES;
                 }
             }
             ReplicaEvent::Led { term } => {
