@@ -203,8 +203,8 @@ def test_reads_wait_while_the_coordinator_lacks_a_majority_below_level_14(old_no
 
     def time_first_failure(node, question, usual):
         while (asked := time.monotonic()) < deadline:
-            if node.exchange(question) != usual:
-                return time.monotonic() - asked
+            if (answer := node.exchange(question)) != usual:
+                return time.monotonic() - asked, answer
         pytest.fail("the coordinator kept answering without a majority")
 
     with contextlib.ExitStack() as stack:
@@ -212,8 +212,13 @@ def test_reads_wait_while_the_coordinator_lacks_a_majority_below_level_14(old_no
         answers = list(map(Node.exchange, nodes, questions, strict=True))
         assert decode("OffsetFetch", 2, answers[0])["error_code"] == 0
         with frozen(first), frozen(second), ThreadPoolExecutor(len(nodes)) as threads:
-            waits = list(threads.map(time_first_failure, nodes, questions, answers))
+            waits, failures = zip(*threads.map(time_first_failure, nodes, questions, answers), strict=True)
     assert min(waits) > 0.5, waits
+    for all_offsets, named_offsets, classic, consumer in failures[:4], failures[4:]:
+        assert decode("OffsetFetch", 2, all_offsets)["error_code"] == ck.KafkaError.COORDINATOR_LOAD_IN_PROGRESS
+        assert decode("OffsetFetch", 2, named_offsets)["error_code"] == ck.KafkaError.NOT_COORDINATOR
+        assert decode("DescribeGroups", 0, classic)["groups"][0]["error_code"] == ck.KafkaError.NOT_COORDINATOR
+        assert newer_messages.decode("ConsumerGroupDescribe", 0, consumer)["groups"][0]["error_code"] == ck.KafkaError.NOT_COORDINATOR
 
 
 @pytest.mark.parametrize(("software", "served"), [("librdkafka", 3), ("apache-kafka-java", 1)])
