@@ -19,10 +19,11 @@ from differential.wire import Node, decode, encode
 from old_data.full_state import kafka
 from old_data.nodes import Nodes
 from old_data.tiered_state import TIER
-from secured import PATIENCE, PROGRAM, Servers, frozen, wait_for
+from secured import HOST, KAFKA, PATIENCE, PROGRAM, Servers, frozen, wait_for
 from test_old_data import unpack
 
 SHARDS = 16
+ELECTION_WAIT = 3
 
 
 def create_topic(run, settings):
@@ -219,6 +220,29 @@ def test_reads_wait_while_the_coordinator_lacks_a_majority_below_level_14(old_no
         assert decode("OffsetFetch", 2, named_offsets)["error_code"] == ck.KafkaError.NOT_COORDINATOR
         assert decode("DescribeGroups", 0, classic)["groups"][0]["error_code"] == ck.KafkaError.NOT_COORDINATOR
         assert newer_messages.decode("ConsumerGroupDescribe", 0, consumer)["groups"][0]["error_code"] == ck.KafkaError.NOT_COORDINATOR
+
+
+def test_reads_of_an_invalid_name_wait_only_once_for_a_shard_without_a_majority(tmp_path):
+    invalid = "x" * 300
+    # The node must reach a majority of the cluster, or it would not wait at all.
+    with Servers(tmp_path, 5) as servers:
+        servers.start(servers.ids, "off")
+        create_topic(lambda line: servers.run(line, ""), servers.kafka())
+        assert set_offset(AdminClient(servers.kafka()), "first", 1) is None
+        shards = servers.json("topic describe __duramen_groups", "")["partitions"]
+        asked, *others = shards[zlib.crc32(invalid.encode()) % SHARDS]["replicas"]
+        for node in others:
+            servers.processes[node].kill()
+        with connect_as("librdkafka", f"{HOST}:{servers.port(asked, KAFKA)}") as node:
+
+            def has_waited():
+                start = time.monotonic()
+                [group] = node.call("DescribeGroups", 0, groups=[invalid])["groups"]
+                assert group["group_state"] == "Dead"
+                return time.monotonic() - start >= ELECTION_WAIT
+
+            wait_for(has_waited)
+            assert not all(has_waited() for _ in range(3))
 
 
 @pytest.mark.parametrize(("software", "served"), [("librdkafka", 3), ("apache-kafka-java", 1)])

@@ -41,12 +41,16 @@ pub(crate) async fn read_at_coordinator<R: Wire, F: Future<Output = R>>(
         // Another node has the group, and cannot be asked. A wait would only delay a consumer's move.
         let is_out_of_reach =
             matches!(relayed, Err(BrokerError::Plan(PlanError::LevelTooLow { .. })));
+        // This node can answer some requests without a coordinator, such as for an invalid name.
+        let has_found_coordinator = relayed.is_ok();
         let answer = match relayed {
             Ok(Some(answer)) => answer,
             Ok(None) | Err(_) => answer_here().await,
         };
         if !lacks_coordinator(&answer) {
-            context.election_wait.note_found(group);
+            if has_found_coordinator {
+                context.election_wait.note_found(group);
+            }
             return answer;
         }
         if is_out_of_reach || !attempts.wait_for_next(context, group).await {
