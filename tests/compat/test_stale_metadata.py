@@ -84,3 +84,26 @@ def test_node_answers_for_new_topics_only_after_it_has_caught_up(tmp_path, subte
         servers.start([it for it in servers.ids if it not in first], "off")
         for topic in ["recent", "again"]:
             wait_for(lambda topic=topic: (0, 7) in [fetch_offset(servers, it, topic) for it in servers.ids])
+
+
+def test_node_that_has_missed_the_first_group_does_not_deny_it(tmp_path, subtests):
+    with Servers(tmp_path, 3) as servers:
+        servers.start(servers.ids, "off")
+        servers.run("topic create early --partitions 1", "")
+        wait_for(lambda: servers.page(3, "/v1/topics/early", tls=False)[0] == 200)
+        servers.stop([3])
+        servers.run("topic create recent --partitions 1 --replicas 2", "")
+        commit(servers, "early", 7)
+        servers.stop([1, 2])
+        servers.launch(3, "off")
+        wait_for(lambda: servers.page(3, "/v1/topics/early", tls=False)[0] == 200)
+        for path in ["groups", "groups/readers", "transactions", "explain?topic=early&group=readers", "explain?topic=recent&group=readers"]:
+            with subtests.test(path):
+                status, text = servers.page(3, f"/v1/{path}", tls=False)
+                assert (status, "has not caught up" in text) == (503, True), text
+        for api in ["ListGroups", "ListTransactions"]:
+            with subtests.test(api):
+                assert call(servers, 3, api, 0)["error_code"] == KafkaError.COORDINATOR_LOAD_IN_PROGRESS
+        assert servers.page(3, "/v1/problems", tls=False)[0] == 200
+        servers.start([1, 2], "off")
+        wait_for(lambda: servers.page(3, "/v1/groups/readers", tls=False)[0] == 200)

@@ -47,7 +47,7 @@ pub use self::classic::calls::ClassicDescription;
 pub use self::consumer::{ConsumerAnswer, ConsumerDescription, ConsumerHeartbeat, ConsumerState};
 pub use self::describe::{GroupDescription, GroupPartition, Lag, MemberDescription};
 pub use self::session::{Assignment, Beat, Done, Granted, GroupSession, JoinRequest, MemberAction};
-pub(crate) use self::shards::{find, is_electing, shard_of, shards};
+pub(crate) use self::shards::{find, is_electing, known_shards, shard_of, shards};
 
 /// A summary of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -234,13 +234,11 @@ impl Groups {
     /// Returns the groups that this node coordinates.
     ///
     /// # Errors
-    /// Returns a [`BrokerError`] if the call is denied.
+    /// Returns a [`BrokerError`] if the call is denied, or this node may have missed the first group.
     pub fn list_groups(&self, session: &Session) -> Result<GroupList, BrokerError> {
         let local = self.gate.admit_user(session)?;
-        let mut list = GroupList::default();
-        if let Some(topic) = local.metadata().state().topic(GROUPS_TOPIC) {
-            list.shard_count = topic.partitions.len();
-        }
+        let shard_count = known_shards(local)?.len();
+        let mut list = GroupList { shard_count, ..GroupList::default() };
         for (_, handle) in local.replicas.all() {
             let Some(shard) = Shard::of(&handle) else { continue };
             let Some(term) = shard.term() else {

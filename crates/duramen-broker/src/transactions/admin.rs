@@ -16,7 +16,7 @@ use crate::error::BrokerError;
 use crate::forward::format::Answer;
 use crate::forward::values::{ListedTransaction, TransactionCall};
 use crate::groups::shard::Shard;
-use crate::groups::{self, shards};
+use crate::groups::{self, known_shards};
 use crate::limits;
 use crate::log::fetch::PartitionName;
 use crate::parallel::in_parallel;
@@ -40,14 +40,14 @@ impl Transactions {
     /// Returns the transactional ids that this node coordinates.
     ///
     /// # Errors
-    /// Returns a [`BrokerError`] if the call is denied.
+    /// Returns a [`BrokerError`] if the call is denied, or this node may have missed the first id.
     pub fn coordinated_transactions(
         &self,
         session: &Session,
     ) -> Result<TransactionList, BrokerError> {
         let local = self.gate.admit_user(session)?;
         let mut list = TransactionList::default();
-        for id in shards(local).into_iter().filter(|id| local.replicas.get(*id).is_some()) {
+        for id in known_shards(local)?.into_iter().filter(|id| local.replicas.get(*id).is_some()) {
             match groups::find(local, id.partition) {
                 Ok(shard) => list.coordinators.push(Arc::clone(shard.state().coordinator())),
                 Err(_) => list.is_electing |= groups::is_electing(local, id.partition),
@@ -108,13 +108,13 @@ impl Transactions {
         session: &Session,
     ) -> Result<Vec<ListedTransaction>, BrokerError> {
         let local = self.gate.admit_user(session)?;
+        let shards = known_shards(local)?;
         let mut all = Vec::new();
         if local.metadata().level() < FeatureLevel::FIVE {
             return Ok(all);
         }
-        let lists = shards(local)
-            .into_iter()
-            .map(|shard| self.send(local, None, shard, TransactionCall::List));
+        let lists =
+            shards.into_iter().map(|shard| self.send(local, None, shard, TransactionCall::List));
         for list in in_parallel(lists).await {
             let Answer::Transactions(list) = list? else {
                 return Err(BrokerError::UnexpectedAnswer);
@@ -142,7 +142,7 @@ impl Transactions {
         let local =
             self.gate.admit(session, Operation::Write, Resource::TransactionalId(id.as_str()))?;
         local.metadata().state().require(FeatureLevel::FIVE)?;
-        if shards(local).is_empty() {
+        if known_shards(local)?.is_empty() {
             return Err(TransactionError::UnknownId.into());
         }
         self.ask(local, id, TransactionCall::Abort(id.clone(), number)).await?;

@@ -44,7 +44,8 @@ pub(super) async fn get(context: Context, _: Nothing, _: Nothing) -> Reply<Findi
         Box::pin(queues::rows(&context, queues)),
         transactions(&context)
     );
-    let ((nodes, earlier), (groups, has_all_groups)) = (nodes?, groups?);
+    let (nodes, earlier) = nodes?;
+    let (groups, has_all_groups) = groups.unwrap_or_default();
     let mut findings = doctor::diagnose(&nodes, &earlier, &groups);
 
     if !has_all_groups {

@@ -191,6 +191,7 @@ pub(super) async fn list_groups(
         // Clients combine the lists of all nodes, and cannot notice that groups are missing.
         Ok(list) if list.is_electing => return refused(code::COORDINATOR_LOADING),
         Ok(list) => list,
+        Err(BrokerError::MetadataUnavailable { .. }) => return refused(code::COORDINATOR_LOADING),
         Err(error) => return refused(group_code(&error)),
     };
     let matches = |filter: &[String], value: &str| {

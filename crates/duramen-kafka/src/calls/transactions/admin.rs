@@ -50,6 +50,7 @@ pub(in crate::calls) async fn list(
         // Clients combine the lists of all nodes, and cannot notice that ids are missing.
         Ok(list) if list.is_electing => return refused(code::COORDINATOR_LOADING),
         Ok(list) => list,
+        Err(BrokerError::MetadataUnavailable { .. }) => return refused(code::COORDINATOR_LOADING),
         Err(error) => return refused(group_code(&error)),
     };
     let states: BTreeSet<String> = request.state_filters.into_iter().collect();
