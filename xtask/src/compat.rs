@@ -86,14 +86,19 @@ pub(crate) fn install_for_check(root: &Path) -> bool {
 }
 
 /// Runs one half of the suite `python` with the program that the Rust tests have built. Its output is
-/// printed at the end, because the other tests run at the same time.
+/// printed at the end, because the other tests run at the same time. If it passes, only its totals
+/// are printed, so that the log ends with the names of the tests that have failed elsewhere.
 pub(crate) fn in_check(root: &Path, half: &str) -> bool {
     suite(root, "python").is_some_and(|(_, mut test)| {
         test.env("DURAMEN", target_dir(root).join("debug/duramen-under-test"));
         test.env("DURAMEN_HALF", half).args(["-p", "halves"]);
         // Without this, the tests of the console are skipped if a tool is missing.
-        test.env("DURAMEN_REQUIRE_BROWSER", "1").args(["--timeout=600", "--durations=15"]);
-        output(&mut test).inspect(|printed| say(printed)).is_some()
+        test.env("DURAMEN_REQUIRE_BROWSER", "1").arg("--timeout=600");
+        // Each failure ends up as one line, which is wide enough for its reason.
+        test.arg("--force-short-summary").env("COLUMNS", "200");
+        let Some(printed) = output(&mut test) else { return false };
+        say(printed.lines().last().unwrap_or_default());
+        true
     })
 }
 
