@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
 func connect(it load, options ...kgo.Opt) (*kgo.Client, error) {
@@ -22,7 +23,7 @@ func connect(it load, options ...kgo.Opt) (*kgo.Client, error) {
 	return kgo.NewClient(append(common, options...)...)
 }
 
-// createTopic returns when the leader of each partition answers.
+// createTopic returns when the leader of each partition answers, and every server knows the topic.
 func createTopic(ctx context.Context, it load) error {
 	client, err := connect(it)
 	if err != nil {
@@ -31,6 +32,9 @@ func createTopic(ctx context.Context, it load) error {
 	defer client.Close()
 	for {
 		err := tryTopic(ctx, kadm.NewClient(client), it)
+		if err == nil {
+			err = askAllServers(ctx, client, it)
+		}
 		if err == nil || ctx.Err() != nil {
 			return err
 		}
@@ -45,6 +49,24 @@ func tryTopic(ctx context.Context, admin *kadm.Client, it load) error {
 	}
 	_, err = endOffsets(ctx, admin, it)
 	return err
+}
+
+// askAllServers fails if a server has not learned of the topic yet. The next client may ask any of them.
+func askAllServers(ctx context.Context, client *kgo.Client, it load) error {
+	for _, server := range client.SeedBrokers() {
+		request := kmsg.NewPtrMetadataRequest()
+		request.Topics = []kmsg.MetadataRequestTopic{{Topic: &it.topic}}
+		response, err := request.RequestWith(ctx, server)
+		if err != nil {
+			return err
+		}
+		for _, topic := range response.Topics {
+			if err := kerr.ErrorForCode(topic.ErrorCode); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // endOffsets returns the end of each partition.
