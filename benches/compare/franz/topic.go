@@ -53,6 +53,7 @@ func tryTopic(ctx context.Context, admin *kadm.Client, it load) error {
 
 // askAllServers fails if a server has not learned of the topic yet. The next client may ask any of them.
 func askAllServers(ctx context.Context, client *kgo.Client, it load) error {
+	ids := map[[16]byte]bool{}
 	for _, server := range client.SeedBrokers() {
 		request := kmsg.NewPtrMetadataRequest()
 		request.Topics = []kmsg.MetadataRequestTopic{{Topic: &it.topic}}
@@ -64,7 +65,11 @@ func askAllServers(ctx context.Context, client *kgo.Client, it load) error {
 			if err := kerr.ErrorForCode(topic.ErrorCode); err != nil {
 				return err
 			}
+			ids[topic.TopicID] = true
 		}
+	}
+	if len(ids) > 1 {
+		return errors.New("a server still has an earlier topic of this name")
 	}
 	return nil
 }
