@@ -1,19 +1,24 @@
-"""A node that has just started may have old metadata. It must not answer from it until it has caught up."""
+"""A node that has just started, or is cut off, may have old metadata. It must not call anything unknown because of it."""
 
 import contextlib
+import re
+import signal
 import zlib
 
+import pytest
+import requests
 from confluent_kafka import ConsumerGroupTopicPartitions, KafkaError, TopicPartition
 from confluent_kafka.admin import AdminClient
 from differential.wire import Node
-from secured import HOST, KAFKA, Servers, wait_for
+from secured import GRPC, HOST, HTTP, KAFKA, PEER, Servers, freeze, wait_for
+from sick.network import Proxy
 
 SHARD = zlib.crc32(b"readers") % 16
 
 
 def commit(servers, topic, offset):
     offsets = ConsumerGroupTopicPartitions("readers", [TopicPartition(topic, 0, offset)])
-    admin = AdminClient(servers.kafka())
+    admin = AdminClient({**servers.kafka(), "bootstrap.servers": f"{HOST}:{servers.port(1, KAFKA)}"})
     [partition] = admin.alter_consumer_group_offsets([offsets])["readers"].result().topic_partitions
     assert partition.error is None
 
@@ -86,24 +91,80 @@ def test_node_answers_for_new_topics_only_after_it_has_caught_up(tmp_path, subte
             wait_for(lambda topic=topic: (0, 7) in [fetch_offset(servers, it, topic) for it in servers.ids])
 
 
-def test_node_that_has_missed_the_first_group_does_not_deny_it(tmp_path, subtests):
+@pytest.mark.parametrize("absence", ["stopped", "cut off"])
+def test_node_without_a_majority_denies_nothing_that_it_may_have_missed(tmp_path, subtests, absence):
     with Servers(tmp_path, 3) as servers:
-        servers.start(servers.ids, "off")
+        proxy = Proxy((HOST, servers.port(4, PEER)), (HOST, servers.port(3, PEER)))
+        options = f"--advertise-peer {HOST}:{servers.port(4, PEER)} --amqp-listen {HOST}:{servers.port(4, GRPC)}"
+        servers.start(servers.ids, "off", options=lambda node: options * (node == 3))
         servers.run("topic create early --partitions 1", "")
         wait_for(lambda: servers.page(3, "/v1/topics/early", tls=False)[0] == 200)
-        servers.stop([3])
-        servers.run("topic create recent --partitions 1 --replicas 2", "")
-        commit(servers, "early", 7)
-        servers.stop([1, 2])
-        servers.launch(3, "off")
+        assert servers.page(3, "/v1/topics/recent", tls=False)[0] == 404
+        with proxy.refusing():
+            if absence == "stopped":
+                servers.stop([3])
+            servers.run(f"topic create recent --partitions 1 --replicas 2 --servers {HOST}:{servers.port(1, GRPC)}", "")
+            commit(servers, "early", 7)
+            for node in [1, 2]:
+                servers.processes[node].kill()
+                servers.processes[node].wait()
+        if absence == "stopped":
+            servers.launch(3, "off", options=options)
         wait_for(lambda: servers.page(3, "/v1/topics/early", tls=False)[0] == 200)
-        for path in ["groups", "groups/readers", "transactions", "explain?topic=early&group=readers", "explain?topic=recent&group=readers"]:
-            with subtests.test(path):
-                status, text = servers.page(3, f"/v1/{path}", tls=False)
-                assert (status, "has not caught up" in text) == (503, True), text
-        for api in ["ListGroups", "ListTransactions"]:
-            with subtests.test(api):
-                assert call(servers, 3, api, 0)["error_code"] == KafkaError.COORDINATOR_LOAD_IN_PROGRESS
-        assert servers.page(3, "/v1/problems", tls=False)[0] == 200
+        with subtests.test("in time"):
+            wait_for(lambda: "has not caught up" in servers.page(3, "/v1/topics/recent", tls=False)[1])
+        check_pages_deny_nothing(servers, subtests)
+        check_clients_deny_nothing(servers, subtests)
+        # A node that has just started would wait half a minute for a majority.
+        if absence == "cut off":
+            binding = f"http://{HOST}:{servers.port(3, HTTP)}/api/bindings/%2F/e/amq.fanout/q/recent/~"
+            assert requests.delete(binding, auth=("guest", "guest"), timeout=60).status_code == 503
         servers.start([1, 2], "off")
         wait_for(lambda: servers.page(3, "/v1/groups/readers", tls=False)[0] == 200)
+        wait_for(lambda: servers.page(3, "/v1/topics/never", tls=False)[0] == 404)
+
+
+def test_node_that_reaches_too_few_voters_denies_nothing(tmp_path):
+    # With fewer nodes, those that remain would be cut off.
+    with Servers(tmp_path, 7) as servers:
+        servers.start(servers.ids, "off")
+
+        def voters():
+            found = [it["node"] for it in servers.json("cluster describe", "")["nodes"] if it["metadata_voter"]]
+            return len(found) == 5 and found
+
+        *lost, asked, _ = wait_for(voters)
+        wait_for(lambda: servers.page(asked, "/v1/topics/never", tls=False)[0] == 404)
+        for node in lost:
+            freeze(servers.processes[node].pid)
+        wait_for(lambda: "has not caught up" in servers.page(asked, "/v1/topics/never", tls=False)[1])
+        for node in lost:
+            servers.processes[node].send_signal(signal.SIGCONT)
+        wait_for(lambda: servers.page(asked, "/v1/topics/never", tls=False)[0] == 404)
+
+
+def check_pages_deny_nothing(servers, subtests):
+    topics = ["topics/recent/records", "topics/recent/groups", "topics/early/records?partition=1", "exchanges/recent/bindings"]
+    groups = ["groups", "groups/readers", "explain?topic=early&group=readers", "explain?topic=recent&group=readers"]
+    for path in [*topics, *groups, "transactions"]:
+        with subtests.test(path):
+            status, text = servers.page(3, f"/v1/{path}", tls=False)
+            assert (status, "has not caught up" in text) == (503, True), text
+    with subtests.test("problems"):
+        status, text = servers.page(3, "/v1/problems", tls=False)
+        assert (status, "groups could not be described" in text) == (200, True), text
+
+
+def check_clients_deny_nothing(servers, subtests):
+    for api in ["ListGroups", "ListTransactions"]:
+        with subtests.test(api):
+            assert call(servers, 3, api, 0)["error_code"] == KafkaError.COORDINATOR_LOAD_IN_PROGRESS
+    with subtests.test("settings of a share group"):
+        group = {"resource_type": 32, "resource_name": "workers", "configuration_keys": None}
+        [result] = call(servers, 3, "DescribeConfigs", 1, resources=[group])["results"]
+        assert result["error_code"] == KafkaError.REQUEST_TIMED_OUT
+    for line in ["group list", "txn list", "txn abort writer --yes", "topic describe recent"]:
+        with subtests.test(line):
+            error = servers.run(f"{line} --timeout 2s --servers {HOST}:{servers.port(3, GRPC)}", "", code=1)
+            # The last attempt may have gone to a dead node.
+            assert re.search("has not caught up|has no majority", error.partition("error: ")[2]), error

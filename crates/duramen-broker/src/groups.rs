@@ -234,7 +234,7 @@ impl Groups {
     /// Returns the groups that this node coordinates.
     ///
     /// # Errors
-    /// Returns a [`BrokerError`] if the call is denied, or this node may have missed the first group.
+    /// Returns a [`BrokerError`] if the call is denied, or this node's metadata is too old to tell.
     pub fn list_groups(&self, session: &Session) -> Result<GroupList, BrokerError> {
         let local = self.gate.admit_user(session)?;
         let shard_count = known_shards(local)?.len();

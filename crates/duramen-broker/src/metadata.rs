@@ -43,9 +43,9 @@ impl Metadata {
     /// Checks that this node may say that something does not exist.
     ///
     /// # Errors
-    /// [`BrokerError::MetadataUnavailable`] until its copy has been current once since its start.
-    pub fn check_has_caught_up(&self) -> Result<(), BrokerError> {
-        Ok(self.gate.local()?.check_metadata_has_caught_up()?)
+    /// [`BrokerError`] if its copy may lack more than the last few seconds.
+    pub fn check_is_recent(&self) -> Result<(), BrokerError> {
+        Ok(self.gate.local()?.check_metadata_is_recent()?)
     }
 
     /// Waits until this node may choose the recipients of a message. Read the routes only afterwards.

@@ -21,6 +21,7 @@ mod format;
 mod history;
 mod inspect;
 mod jobs;
+mod known;
 mod leader;
 mod lease;
 mod letters;

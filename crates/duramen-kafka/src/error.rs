@@ -209,6 +209,16 @@ pub(crate) const fn group_code(error: &BrokerError) -> i16 {
     }
 }
 
+/// Returns the code of an error of a call that lists the groups or transactions of one node.
+pub(crate) const fn list_code(error: &BrokerError) -> i16 {
+    match error {
+        BrokerError::MetadataUnavailable { .. } | BrokerError::SteppedAside(_) => {
+            code::COORDINATOR_LOADING
+        }
+        _ => group_code(error),
+    }
+}
+
 /// Returns the code of an error of a call to the coordinator of a transactional id. Older versions of
 /// the calls do not know the code for fenced producers.
 pub(crate) const fn coordinator_code(error: &BrokerError, knows_fenced: bool) -> i16 {

@@ -131,6 +131,10 @@ pub const LEADERS_REMEMBERED: usize = 100_000;
 /// Maximum age of the metadata by which a node routes messages.
 pub const ROUTES_AGE_MAX: Duration = Duration::from_millis(1_500);
 
+/// Maximum age of the metadata by which a node says that something does not exist. It outlasts an
+/// election.
+pub const DENIAL_AGE_MAX: Duration = Duration::from_secs(5);
+
 /// How long a change of permissions or routes waits until the other nodes have applied it. This is
 /// longer than [`ROUTES_AGE_MAX`].
 pub const APPLIED_WAIT: Duration = Duration::from_secs(2);

@@ -2,6 +2,7 @@
 
 mod clocks;
 mod deletion;
+mod denials;
 mod founding;
 mod frozen;
 mod growth;

@@ -51,21 +51,22 @@ impl Call {
         let client = self.client(host).await?;
         let to = format::destination(kind, &client.full(name))?;
         let is_between = |it: &Binding| it.destination == to && it.source == client.full(source);
-        let find = |key: &str| {
+        let known = |key: &str| {
             let mut found = self.visible_bindings(Some(host), |it| {
                 is_between(it)
                     && (properties_key(it) == key || (it.key == key && it.arguments.is_empty()))
             })?;
-            found
-                .pop()
-                .map(Arc::unwrap_or_clone)
-                .ok_or_else(|| Code::NotFound.because("no such binding"))
+            Ok(found.pop().map(Arc::unwrap_or_clone))
+        };
+        let find = async |key: &str| {
+            let found = self.node.find(|| known(key)).await?;
+            found.ok_or_else(|| Code::NotFound.because("no such binding"))
         };
         match (method, rest) {
             ("GET", []) => self.list_bindings(Some(host), is_between),
-            ("GET", [key]) => Ok(Reply::Json(format::of_binding(&find(key)?))),
+            ("GET", [key]) => Ok(Reply::Json(format::of_binding(&find(key).await?))),
             ("DELETE", [key]) => {
-                client.change(Change::Unbind(find(key)?)).await.map(|()| Reply::Done)
+                client.change(Change::Unbind(find(key).await?)).await.map(|()| Reply::Done)
             }
             ("POST", []) => bind(&client, source, format::destination(kind, name)?, &self.body()?)
                 .await

@@ -108,11 +108,6 @@ pub(crate) fn shards(local: &ServingNode) -> Vec<TopicPartition> {
 
 /// Like [`shards`], but fails if this node may have missed their creation.
 pub(crate) fn known_shards(local: &ServingNode) -> Result<Vec<TopicPartition>, BrokerError> {
-    // This comes first, because the node may catch up just after the look-up.
-    let caught_up = local.check_metadata_has_caught_up();
-    let shards = shards(local);
-    if shards.is_empty() {
-        caught_up?;
-    }
-    Ok(shards)
+    local.look_up(|state| state.topic(GROUPS_TOPIC).map(|topic| topic.id))?;
+    Ok(shards(local))
 }

@@ -6,7 +6,7 @@ use duramen_boxed::boxed;
 use duramen_group::GroupName;
 use duramen_metadata::{
     Command, Holder, Outcome, QUEUE_TOPICS_MAX, Queue, QueueChange, Refusal, Settings, State,
-    Topic, WEIGHT_MAX,
+    WEIGHT_MAX,
 };
 use duramen_node::try_catch_up;
 use duramen_queue::keys;
@@ -293,33 +293,6 @@ impl Queues {
         let open = self.open_queue(session, Operation::Describe, name).await?;
         let definition = QueueDefinition::of(&open.queue, &open.local.metadata().state());
         Ok((definition, open.sources()))
-    }
-
-    /// Returns a queue if this node knows it. Unlike the other calls, this never refreshes the
-    /// metadata, so an unknown name is cheap.
-    ///
-    /// # Errors
-    /// [`BrokerError`] if the call is denied or the node is not ready.
-    pub fn known_queue(
-        &self,
-        session: &Session,
-        name: &str,
-    ) -> Result<Option<Arc<Queue>>, BrokerError> {
-        let local = self.gate.admit(session, Operation::Describe, Resource::Queue(name))?;
-        Ok(local.metadata().state().queues().get(name).cloned())
-    }
-
-    /// Like [`Self::known_queue`], for a topic that a queue can read.
-    ///
-    /// # Errors
-    /// [`BrokerError`] if the call is denied or the node is not ready.
-    pub fn known_topic(
-        &self,
-        session: &Session,
-        name: &str,
-    ) -> Result<Option<Arc<Topic>>, BrokerError> {
-        let local = self.gate.admit(session, Operation::Describe, Resource::Topic(name))?;
-        Ok(local.metadata().state().topic(name).filter(|topic| !topic.is_reserved()).cloned())
     }
 
     pub(super) fn or_random(&self, request_id: u64) -> u64 {

@@ -40,7 +40,7 @@ impl Transactions {
     /// Returns the transactional ids that this node coordinates.
     ///
     /// # Errors
-    /// Returns a [`BrokerError`] if the call is denied, or this node may have missed the first id.
+    /// Returns a [`BrokerError`] if the call is denied, or this node's metadata is too old to tell.
     pub fn coordinated_transactions(
         &self,
         session: &Session,
@@ -141,8 +141,9 @@ impl Transactions {
     ) -> Result<(), BrokerError> {
         let local =
             self.gate.admit(session, Operation::Write, Resource::TransactionalId(id.as_str()))?;
+        let shards = known_shards(local)?;
         local.metadata().state().require(FeatureLevel::FIVE)?;
-        if known_shards(local)?.is_empty() {
+        if shards.is_empty() {
             return Err(TransactionError::UnknownId.into());
         }
         self.ask(local, id, TransactionCall::Abort(id.clone(), number)).await?;

@@ -81,6 +81,7 @@ pub(super) async fn of_exchange(
     let end = Destination::Exchange(context.path("exchange")?);
     context.session.authorize(Operation::Describe, Resource::Queue(&end.queue()))?;
     if context.broker.exchanges().read(|it| it.exchange(end.name()).is_none())? {
+        context.broker.metadata().check_is_recent()?;
         return Err(ApiError::not_found("the exchange does not exist"));
     }
     bindings(&context, &query, &end)

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use self::verdict::{Case, Finding, Presence, Record};
 use super::list::within;
 use super::nodes::count;
-use super::offsets::{Located, Offsets, select};
+use super::offsets::{Located, Offsets};
 use super::records::format::{Decoders, Known};
 use super::records::scan::{self, SEARCH_FETCH_BYTES};
 use super::records::search::Search;
@@ -63,9 +63,8 @@ pub(super) async fn get(
     session.authorize(Operation::Read, Resource::Topic(name))?;
     let _slot = context.shared.start_read(session.name())?;
     let group = Box::pin(groups::describe(&context, &question.group)).await?;
-    let caught_up = broker.metadata().check_has_caught_up();
-    let finding = match broker.queues().known_topic(session, name)? {
-        None => caught_up.map(|()| Finding::UnknownTopic)?,
+    let finding = match broker.queues().look_up_topic(session, name)? {
+        None => Finding::UnknownTopic,
         Some(topic) => match Box::pin(find(&context, &topic, &question, group.as_ref())).await {
             Err(error) if error.is_without_leader() => Finding::NoLeader(error.body.text),
             found => found?,
@@ -80,7 +79,7 @@ async fn find(
     question: &Question,
     group: Option<&GroupJson>,
 ) -> Reply<Finding> {
-    let partitions = select(topic, question.partition)?;
+    let partitions = context.select(topic, question.partition)?;
     if let Some(key) = &question.key {
         let seconds = within("seconds", question.seconds, limits::SEARCH_SECONDS_MAX)?;
         let deadline =

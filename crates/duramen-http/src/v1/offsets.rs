@@ -44,13 +44,22 @@ pub(super) type Offsets = BTreeMap<u32, Located>;
 
 impl Context {
     pub(super) fn topic(&self, name: &str) -> Reply<Arc<Topic>> {
-        // This comes first, because the node may catch up just after the look-up.
-        let caught_up = self.broker.metadata().check_has_caught_up();
-        if let Some(topic) = self.broker.queues().known_topic(&self.session, name)? {
-            return Ok(topic);
+        let topic = self.broker.queues().look_up_topic(&self.session, name)?;
+        Ok(topic.ok_or_else(|| BrokerError::UnknownTopic { name: name.to_owned() })?)
+    }
+
+    /// Returns one partition if it exists, or else all partitions.
+    pub(super) fn select(&self, topic: &Topic, partition: Option<u32>) -> Reply<Vec<u32>> {
+        let partitions = topic.partitions.len();
+        let all = 0..count(partitions);
+        let Some(id) = partition else { return Ok(all.collect()) };
+        if all.contains(&id) {
+            return Ok(vec![id]);
         }
-        caught_up?;
-        Err(BrokerError::UnknownTopic { name: name.to_owned() }.into())
+        self.broker.metadata().check_is_recent()?;
+        let name = topic.name.clone();
+        let partition = PartitionId::new(id);
+        Err(BrokerError::UnknownPartition { name, partition, partitions }.into())
     }
 
     /// Returns the position in the partitions whose leaders answer.
@@ -110,19 +119,6 @@ fn combine(survey: Survey<Offsets>, partitions: &[u32]) -> Reply<(Offsets, Optio
         // Before an upgrade is finalized, no other node can be asked, so a retry is useless.
         Some(error) if error.is(ErrorCode::InvalidRequest) => Err(error),
         error => Ok((found, error)),
-    }
-}
-
-/// Returns one partition if it exists, or else all partitions.
-pub(super) fn select(topic: &Topic, partition: Option<u32>) -> Reply<Vec<u32>> {
-    let (all, partitions) = (0..count(topic.partitions.len()), topic.partitions.len());
-    match partition {
-        Some(id) if all.contains(&id) => Ok(vec![id]),
-        Some(id) => {
-            let (name, partition) = (topic.name.clone(), PartitionId::new(id));
-            Err(BrokerError::UnknownPartition { name, partition, partitions }.into())
-        }
-        None => Ok(all.collect()),
     }
 }
 

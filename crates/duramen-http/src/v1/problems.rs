@@ -45,6 +45,7 @@ pub(super) async fn get(context: Context, _: Nothing, _: Nothing) -> Reply<Findi
         transactions(&context)
     );
     let (nodes, earlier) = nodes?;
+    // A node that cannot list the groups still reports the other problems.
     let (groups, has_all_groups) = groups.unwrap_or_default();
     let mut findings = doctor::diagnose(&nodes, &earlier, &groups);
 

@@ -12,7 +12,6 @@ use schemars::JsonSchema;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
-use super::offsets::select;
 use super::route::{Nothing, Raw, Reply};
 use super::{ApiError, Context};
 
@@ -145,7 +144,7 @@ async fn store(context: &Context, records: Vec<(Option<u32>, PlainRecord)>) -> R
         part.1.push(record);
     }
     if let Some((highest @ Some(_), _)) = parts.last_key_value() {
-        select(&*context.topic(&topic)?, *highest)?;
+        context.select(&*context.topic(&topic)?, *highest)?;
     }
     // The request is admitted as a whole, before any part is stored. The query may have the key.
     let bytes = context.body.len() + context.query.len();

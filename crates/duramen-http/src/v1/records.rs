@@ -23,7 +23,7 @@ use self::format::{Decoders, RecordJson, Size};
 use self::reader::{Reader, Stop};
 use self::search::Search;
 use super::list::within;
-use super::offsets::{Located, select};
+use super::offsets::Located;
 use super::route::{Nothing, Raw, Reply};
 use super::{ApiError, Context};
 use crate::limits;
@@ -85,7 +85,8 @@ pub(super) async fn read(context: Context, mut query: ReadQuery, _: Nothing) -> 
     let topic = open_topic(&context)?;
     let partitions = match &query.partition {
         Some(text) => parse_partitions(text),
-        None => Some(select(&topic, None)?).filter(|all| all.len() <= limits::READ_PARTITIONS_MAX),
+        None => Some(context.select(&topic, None)?)
+            .filter(|all| all.len() <= limits::READ_PARTITIONS_MAX),
     };
     let partitions = partitions.ok_or_else(|| {
         let most = limits::READ_PARTITIONS_MAX;
@@ -93,7 +94,7 @@ pub(super) async fn read(context: Context, mut query: ReadQuery, _: Nothing) -> 
             "partition must select 1 to {most} partitions, as in 0,2,5-9"
         ))
     })?;
-    select(&topic, partitions.last().copied())?;
+    context.select(&topic, partitions.last().copied())?;
     let resumed = query.position.as_deref().map(|text| {
         parse_position(text)
             .ok_or_else(|| ApiError::invalid("position must be that of an earlier read"))

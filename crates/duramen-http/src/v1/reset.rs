@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::groups::{self, group_name};
 use super::nodes::count;
-use super::offsets::{Located, select};
+use super::offsets::Located;
 use super::peers::Question;
 use super::route::{DryRun, Reply};
 use super::{ApiError, Context};
@@ -152,7 +152,7 @@ async fn plan(context: &Context, name: &str, to: &Target, scope: &Reset) -> Repl
         Target::Shift(by) => (reset::Target::Shift(*by), Position::First),
     };
     for (name, committed) in committed(context, group, scope)? {
-        let topic = context.broker.queues().known_topic(&context.session, &name)?;
+        let topic = context.broker.queues().look_up_topic(&context.session, &name)?;
         let mut aims = BTreeMap::new();
         for (&partition, now) in &committed {
             let known = reset::Partition {
@@ -190,7 +190,7 @@ fn committed(context: &Context, group: Option<GroupJson>, scope: &Reset) -> Repl
     match &scope.topic {
         Some(topic) => {
             let known = all.remove(topic).unwrap_or_default();
-            let selected = select(&*context.topic(topic)?, scope.partition)?.into_iter();
+            let selected = context.select(&*context.topic(topic)?, scope.partition)?.into_iter();
             let offsets = selected.map(|id| (id, known.get(&id).copied().flatten())).collect();
             Ok([(topic.clone(), offsets)].into())
         }

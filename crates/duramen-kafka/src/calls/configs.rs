@@ -162,7 +162,7 @@ async fn find_settings(
             let queue = context
                 .broker
                 .queues()
-                .known_queue(&session, name)
+                .look_up_queue(&session, name)
                 .map_err(|error| failure(&error))?;
             Ok(settings::of_group(queue.as_deref(), context.broker.queues().available_settings()))
         }

@@ -14,7 +14,7 @@ use tokio::task::coop::consume_budget;
 use super::{consumers, distinct, operations, share, term};
 use crate::consumer;
 use crate::context::Context;
-use crate::error::{code, group_code, refusal_code};
+use crate::error::{code, group_code, list_code, refusal_code};
 use crate::format::RequestHeader;
 use crate::messages::*;
 use crate::relay::{ask_coordinator, read_at_coordinator, try_ask_coordinator};
@@ -191,8 +191,7 @@ pub(super) async fn list_groups(
         // Clients combine the lists of all nodes, and cannot notice that groups are missing.
         Ok(list) if list.is_electing => return refused(code::COORDINATOR_LOADING),
         Ok(list) => list,
-        Err(BrokerError::MetadataUnavailable { .. }) => return refused(code::COORDINATOR_LOADING),
-        Err(error) => return refused(group_code(&error)),
+        Err(error) => return refused(list_code(&error)),
     };
     let matches = |filter: &[String], value: &str| {
         filter.is_empty() || filter.iter().any(|it| it.eq_ignore_ascii_case(value))

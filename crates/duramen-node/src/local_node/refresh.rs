@@ -7,7 +7,7 @@ use duramen_boxed::boxed;
 use duramen_env::panics::lock;
 use duramen_metadata::{Command, State};
 use duramen_raft::GroupId;
-use duramen_types::{MetadataIndex, TopicId};
+use duramen_types::{FeatureLevel, MetadataIndex, TopicId};
 use tokio::time::Instant;
 
 use super::LocalNode;
@@ -48,14 +48,32 @@ impl LocalNode {
         self.first_commit_end.get().is_some_and(|end| applied_end >= *end)
     }
 
+    /// Fails unless this node's copy is recent enough to say that something does not exist.
+    pub fn check_metadata_is_recent(&self) -> Result<(), MetadataError> {
+        self.check_metadata_is_current()?;
+        self.check_metadata_has_caught_up()?;
+        if self.is_metadata_younger_than(limits::DENIAL_AGE_MAX) {
+            return Ok(());
+        }
+        // Beside voters of earlier versions, a node cannot tell the age of its copy.
+        if self.metadata().level() < FeatureLevel::FOURTEEN && !self.host.is_cut_off() {
+            return Ok(());
+        }
+        let reason = "this node has not caught up with a majority".to_owned();
+        Err(MetadataError::Unavailable { reason })
+    }
+
+    fn is_metadata_younger_than(&self, age: Duration) -> bool {
+        let as_of = self.host.metadata_as_of();
+        let refreshed_at = *lock(&self.refreshed_at);
+        as_of.max(refreshed_at).is_some_and(|time| time.elapsed() < age)
+    }
+
     /// Waits until this node may choose the recipients of a message. Its copy may lack what was
     /// confirmed while it was down, frozen or cut off.
     pub async fn await_routes(&self) -> Result<(), MetadataError> {
         self.check_metadata_is_current()?;
-        let is_recent = |as_of: Instant| as_of.elapsed() < limits::ROUTES_AGE_MAX;
-        if self.host.metadata_as_of().is_some_and(is_recent)
-            || lock(&self.refreshed_at).is_some_and(is_recent)
-        {
+        if self.is_metadata_younger_than(limits::ROUTES_AGE_MAX) {
             return Ok(());
         }
         // A batch of messages must not wait for each of them.

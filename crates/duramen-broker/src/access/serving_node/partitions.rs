@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use duramen_metadata::{Node, SCHEMAS_TOPIC, Topic};
+use duramen_metadata::{Node, SCHEMAS_TOPIC, State, Topic};
 use duramen_node::OpenReplica;
 use duramen_types::{NodeId, PartitionId, ReplicaId, TopicId, TopicPartition};
 
@@ -38,21 +38,33 @@ impl ResolvedPartition {
 }
 
 impl ServingNode {
+    /// Looks something up in this node's copy of the metadata. If it is missing, fails unless the
+    /// copy is recent.
+    pub(crate) fn look_up<T>(
+        &self,
+        find: impl Fn(&State) -> Option<T>,
+    ) -> Result<Option<T>, BrokerError> {
+        if let Some(found) = find(&self.metadata().state()) {
+            return Ok(Some(found));
+        }
+        self.check_metadata_is_recent()?;
+        // The node may have caught up since the first look.
+        Ok(find(&self.metadata().state()))
+    }
+
     /// Finds the topic that a call names; an id that is not nil must be the topic's own.
     pub(crate) fn find_topic(&self, name: &str, id: TopicId) -> Result<Arc<Topic>, BrokerError> {
-        let state = self.metadata().state();
-        let topic =
-            if name.is_empty() && !id.is_nil() { state.topic_by_id(id) } else { state.topic(name) };
+        let is_by_id = name.is_empty() && !id.is_nil();
+        let found = self.look_up(|state| {
+            if is_by_id { state.topic_by_id(id).cloned() } else { state.topic(name).cloned() }
+        })?;
         // A request can have many partitions of a topic with a long, invalid name.
-        let short = || name.chars().take(limits::SHOWN_NAME_CHARS).collect();
-        let Some(topic) = topic.cloned() else {
-            self.check_metadata_is_current()?;
-            self.check_metadata_has_caught_up()?;
-            return Err(BrokerError::UnknownTopic { name: short() });
+        let Some(topic) = found else {
+            return Err(BrokerError::UnknownTopic { name: shown(name) });
         };
         if !id.is_nil() && topic.id != id {
-            self.check_metadata_has_caught_up()?;
-            return Err(BrokerError::TopicReplaced { name: short(), current: topic.id });
+            self.check_metadata_is_recent()?;
+            return Err(BrokerError::TopicReplaced { name: shown(name), current: topic.id });
         }
         Ok(topic)
     }
@@ -66,7 +78,7 @@ impl ServingNode {
     ) -> Result<ResolvedPartition, BrokerError> {
         let topic = self.find_topic(name, id)?;
         if topic.partition(partition).is_none() {
-            self.check_metadata_has_caught_up()?;
+            self.check_metadata_is_recent()?;
             let (name, partitions) = (topic.name.clone(), topic.partitions.len());
             return Err(BrokerError::UnknownPartition { name, partition, partitions });
         }

@@ -25,7 +25,6 @@ use super::cursor::{Cursor, FillError, Source};
 use super::format::{Decoders, RecordJson, Size};
 use super::search::Search;
 use crate::limits;
-use crate::v1::offsets::select;
 use crate::v1::route::{Output, Reply, streamed};
 use crate::v1::{ApiError, Context};
 
@@ -208,7 +207,7 @@ impl Reader {
         let Source { context, topic, search, .. } = &*self.source;
         let current = super::open_topic(context)?;
         if self.adds_partitions && current.id == topic.id {
-            let added = select(&current, None)?.into_iter().skip(self.cursors.len());
+            let added = context.select(&current, None)?.into_iter().skip(self.cursors.len());
             self.cursors.extend(added.take(1).map(|partition| Cursor::new(partition, 0, 0)));
             if self.cursors.len() > limits::READ_PARTITIONS_MAX {
                 self.cursors.pop();

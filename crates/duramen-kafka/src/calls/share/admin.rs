@@ -37,7 +37,7 @@ pub(crate) async fn delete(context: &Context, group: &GroupName) -> Result<(), B
     if broker.queues().known_queue(&session, name)?.is_some() {
         broker.metadata().refresh().await?;
     }
-    let queue = broker.queues().known_queue(&session, name)?;
+    let queue = broker.queues().look_up_queue(&session, name)?;
     let queue = queue
         .filter(|it| keys::RETRY.is(&it.settings, &Retry::AtOnce))
         .ok_or(BrokerError::Group(Refusal::UnknownGroup))?;
@@ -103,7 +103,7 @@ async fn find_offsets(
     room: &mut usize,
 ) -> Result<Vec<ShareOffsetsTopic>, Failure> {
     let (broker, session) = (&context.broker, context.session());
-    if broker.queues().known_queue(&session, &asked.group_id).map_err(failure)?.is_none() {
+    if broker.queues().look_up_queue(&session, &asked.group_id).map_err(failure)?.is_none() {
         return Ok(Vec::new());
     }
     if *room == 0 {

@@ -179,7 +179,7 @@ async fn describe_group(
 ) -> Result<DescribedShareGroup, Failure> {
     let group = coordinated(context, name).await?;
     let Some(queue) =
-        context.broker.queues().known_queue(&context.session(), name).map_err(failure)?
+        context.broker.queues().look_up_queue(&context.session(), name).map_err(failure)?
     else {
         return Err((code::GROUP_ID_NOT_FOUND, "the share group does not exist".to_owned()));
     };

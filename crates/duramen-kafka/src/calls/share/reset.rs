@@ -86,7 +86,7 @@ fn accept_topic(
 ) -> AlteredShareTopic {
     let topic = context
         .authorize(Operation::Read, Resource::Topic(&topic_name))
-        .and_then(|()| context.broker.queues().known_topic(&context.session(), &topic_name))
+        .and_then(|()| context.broker.queues().look_up_topic(&context.session(), &topic_name))
         .map_err(|error| partition_code(&error))
         .and_then(|found| found.ok_or(code::UNKNOWN_TOPIC_OR_PARTITION));
     let mut answers = Vec::new();

@@ -12,7 +12,7 @@ use super::producer_fields;
 use crate::calls::distinct;
 use crate::calls::offsets::partition_name;
 use crate::context::Context;
-use crate::error::{code, group_code, partition_code};
+use crate::error::{code, group_code, list_code, partition_code};
 use crate::format::{RequestHeader, signed};
 use crate::limits;
 use crate::messages::*;
@@ -50,8 +50,7 @@ pub(in crate::calls) async fn list(
         // Clients combine the lists of all nodes, and cannot notice that ids are missing.
         Ok(list) if list.is_electing => return refused(code::COORDINATOR_LOADING),
         Ok(list) => list,
-        Err(BrokerError::MetadataUnavailable { .. }) => return refused(code::COORDINATOR_LOADING),
-        Err(error) => return refused(group_code(&error)),
+        Err(error) => return refused(list_code(&error)),
     };
     let states: BTreeSet<String> = request.state_filters.into_iter().collect();
     let producers: BTreeSet<i64> = request.producer_id_filters.into_iter().collect();
