@@ -143,6 +143,38 @@ def test_node_that_reaches_too_few_voters_denies_nothing(tmp_path):
         wait_for(lambda: servers.page(asked, "/v1/topics/never", tls=False)[0] == 404)
 
 
+def test_coordinator_without_the_metadata_keeps_clients_that_name_a_missing_topic(tmp_path, subtests):
+    with Servers(tmp_path, 5) as servers:
+        servers.start(servers.ids, "off")
+        servers.run("cluster balance --pause", "")
+        for topic in ["live", "gone"]:
+            servers.run(f"topic create {topic} --partitions 1", "")
+            commit(servers, topic, 7)
+        wait_for(lambda: all(it["metadata_voter"] for it in servers.json("cluster describe", "")["nodes"]))
+        found = shard(servers)
+        leader = found["leader"]
+        follower = next(it for it in found["replicas"] if it != leader)
+        wait_for(lambda: fetch_offset(servers, leader, "gone") == (0, 7))
+        [gone] = call(servers, leader, "Metadata", 12, topics=[{"name": "gone"}], allow_auto_topic_creation=False)["topics"]
+        servers.run("topic delete gone --yes", "")
+        wait_for(lambda: fetch_offset(servers, leader, "gone") == (0, -1))
+        for node in set(servers.ids) - {leader, follower}:
+            servers.processes[node].kill()
+        # The topic may have been created again. Either node may lead the shard after it has stepped aside.
+        refusals = {(KafkaError.COORDINATOR_LOAD_IN_PROGRESS, -1), (KafkaError.NOT_COORDINATOR, -1)}
+        wait_for(lambda: {fetch_offset(servers, it, "gone") for it in (leader, follower)} == refusals)
+        wait_for(lambda: (0, 7) in [fetch_offset(servers, it, "live") for it in (leader, follower)])
+        for node in [leader, follower]:
+            with subtests.test("librdkafka asks again"), contextlib.closing(Node(f"{HOST}:{servers.port(node, KAFKA)}")) as connection:
+                connection.call("ApiVersions", 3, client_software_name="librdkafka", client_software_version="2.12.0")
+                answer = connection.call("OffsetFetch", 2, group_id="readers", topics=[{"name": "gone", "partition_indexes": [0]}])
+                assert answer["topics"][0]["partitions"][0]["error_code"] == KafkaError.UNSTABLE_OFFSET_COMMIT
+        with subtests.test("an id is deleted for good"):
+            asked = {"topic_id": gone["topic_id"], "partitions": [{"partition": 0}]}
+            [topic] = call(servers, leader, "Fetch", 13, topics=[asked])["responses"]
+            assert topic["partitions"][0]["error_code"] == KafkaError.UNKNOWN_TOPIC_ID
+
+
 def check_pages_deny_nothing(servers, subtests):
     topics = ["topics/recent/records", "topics/recent/groups", "topics/early/records?partition=1", "exchanges/recent/bindings"]
     groups = ["groups", "groups/readers", "explain?topic=early&group=readers", "explain?topic=recent&group=readers"]

@@ -206,9 +206,7 @@ impl Groups {
             state.queues().iter().filter_map(|it| GroupName::new(&it.name)).collect();
         // The look-ups lock the metadata again.
         drop(state);
-        names.retain(|name| {
-            shard_of(local, name.as_str()).and_then(|it| find(local, it.partition)).is_ok()
-        });
+        names.retain(|name| self.is_coordinator(name.as_str()));
         names.retain(|name| local.is_listed(session, Resource::Queue(name.as_str())));
         Ok(names)
     }

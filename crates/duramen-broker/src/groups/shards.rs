@@ -38,6 +38,13 @@ impl Groups {
         Ok((node != local.host.identity().node).then_some(node))
     }
 
+    /// Whether this node is the coordinator of a group's name or of a transactional id.
+    #[must_use]
+    pub fn is_coordinator(&self, name: &str) -> bool {
+        let Ok(local) = self.gate.local() else { return false };
+        shard_of(local, name).and_then(|shard| find(local, shard.partition)).is_ok()
+    }
+
     /// Creates the topic of the shards if it does not exist.
     pub(crate) async fn make_topic(&self, local: &ServingNode) -> Result<(), BrokerError> {
         if local.metadata().state().topic(GROUPS_TOPIC).is_some() {
@@ -108,6 +115,9 @@ pub(crate) fn shards(local: &ServingNode) -> Vec<TopicPartition> {
 
 /// Like [`shards`], but fails if this node may have missed their creation.
 pub(crate) fn known_shards(local: &ServingNode) -> Result<Vec<TopicPartition>, BrokerError> {
-    local.look_up(|state| state.topic(GROUPS_TOPIC).map(|topic| topic.id))?;
+    let topic = local.look_up(|state| state.topic(GROUPS_TOPIC).cloned())?;
+    if topic.is_none() {
+        return Ok(Vec::new());
+    }
     Ok(shards(local))
 }

@@ -80,8 +80,10 @@ pub(super) async fn of_exchange(
 ) -> Reply<BindingList> {
     let end = Destination::Exchange(context.path("exchange")?);
     context.session.authorize(Operation::Describe, Resource::Queue(&end.queue()))?;
+    // This comes first, because the node may catch up just after the look-up.
+    let is_recent = context.broker.metadata().check_is_recent();
     if context.broker.exchanges().read(|it| it.exchange(end.name()).is_none())? {
-        context.broker.metadata().check_is_recent()?;
+        is_recent?;
         return Err(ApiError::not_found("the exchange does not exist"));
     }
     bindings(&context, &query, &end)

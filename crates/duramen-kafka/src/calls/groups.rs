@@ -27,13 +27,23 @@ pub(super) fn authorize(
     context.authorize(operation, resource).map_err(|error| group_code(&error))
 }
 
-/// Finds a partition of a topic that the caller is authorized for.
-pub(super) fn find(context: &Context, topic: &str, partition: i32) -> Result<TopicPartition, i16> {
+/// Finds a partition of a topic that the caller is authorized for. `key` is the group or the
+/// transactional id whose coordinator the call is for.
+pub(super) fn find(
+    context: &Context,
+    key: &str,
+    topic: &str,
+    partition: i32,
+) -> Result<TopicPartition, i16> {
     // A negative number maps to a partition that does not exist.
     let partition = PartitionId::new(partition.cast_unsigned());
     let found =
         context.broker.groups().group_partition(&context.session, topic, TopicId::NIL, partition);
     found.map_err(|error| match error {
+        // A client that leaves its coordinator may not find it again without the metadata.
+        BrokerError::MetadataUnavailable { .. } if context.broker.groups().is_coordinator(key) => {
+            code::COORDINATOR_LOADING
+        }
         BrokerError::Denied { .. }
         | BrokerError::Unauthenticated { .. }
         | BrokerError::SteppedAside(_)
@@ -62,7 +72,9 @@ pub(super) async fn offset_commit(
             .and_then(|()| authorize(context, Operation::Read, Resource::Topic(&topic.name)));
         for asked in &topic.partitions {
             let place = (index, asked.partition_index);
-            let found = allowed.and_then(|()| find(context, &topic.name, asked.partition_index));
+            let found = allowed.and_then(|()| {
+                find(context, &request.group_id, &topic.name, asked.partition_index)
+            });
             match (found, u64::try_from(asked.committed_offset)) {
                 (Err(code), _) => drop(codes.insert(place, code)),
                 // Kafka stores a negative offset, and consumers treat it like a missing one.
@@ -146,7 +158,9 @@ pub(super) async fn offset_delete(
         let allowed = authorize(context, Operation::Read, Resource::Topic(&topic.name));
         let indexes = topic.partitions.iter().map(|it| it.partition_index);
         indexes
-            .map(|index| (index, allowed.and_then(|()| find(context, &topic.name, index))))
+            .map(|index| {
+                (index, allowed.and_then(|()| find(context, &request.group_id, &topic.name, index)))
+            })
             .collect()
     };
     let found: Vec<_> = request.topics.iter().map(find_all).collect();

@@ -41,13 +41,13 @@ async fn answer_librdkafka(
     let here = || answer_here(context, header, request.clone());
     let mut answer =
         read_at_coordinator(context, header, group, &request, here, lacks_coordinator).await;
-    if !lacks_coordinator(&answer) {
-        return answer;
-    }
     let (error_code, topics) = match answer.groups.first_mut() {
         Some(only) => (&mut only.error_code, &mut only.topics),
         None => (&mut answer.error_code, &mut answer.topics),
     };
+    if ![code::NOT_COORDINATOR, code::COORDINATOR_LOADING].contains(error_code) {
+        return answer;
+    }
     // A consumer needs the true code to leave this node, and always names its partitions.
     if asked.is_some() {
         make_librdkafka_retry(topics);
@@ -113,14 +113,15 @@ async fn fetch_offsets(
                     code::NONE => authorize(context, Operation::Describe, Resource::Topic(&name)),
                     code => Err(code),
                 };
-                let partition =
-                    |index: i32| match allowed.and_then(|()| find(context, &name, index)) {
-                        Ok(id) => found_partition(index, found.get(&id)),
-                        Err(code::UNKNOWN_TOPIC_OR_PARTITION) => {
-                            committed_partition(index, None, code::NONE)
-                        }
-                        Err(code) => committed_partition(index, None, code),
-                    };
+                let partition = |index: i32| match allowed
+                    .and_then(|()| find(context, &group_id, &name, index))
+                {
+                    Ok(id) => found_partition(index, found.get(&id)),
+                    Err(code::UNKNOWN_TOPIC_OR_PARTITION) => {
+                        committed_partition(index, None, code::NONE)
+                    }
+                    Err(code) => committed_partition(index, None, code),
+                };
                 let indexes = distinct(partition_indexes, |index| *index);
                 let partitions = indexes.into_iter().map(partition).collect();
                 OffsetFetchResponseTopic { name, partitions }
@@ -137,7 +138,7 @@ async fn read_asked(
     asked: Option<&[OffsetFetchRequestTopic]>,
     require_stable: bool,
 ) -> Result<Offsets, i16> {
-    let ids = asked.map(|topics| existing(context, topics)).transpose()?;
+    let ids = asked.map(|topics| existing(context, group, topics)).transpose()?;
     let read = read_offsets(context, group, ids.as_ref(), require_stable).await;
     read.map_err(|error| group_code(&error))
 }
@@ -146,14 +147,17 @@ async fn read_asked(
 /// offset applies `auto.offset.reset`.
 fn existing(
     context: &Context,
+    group: &str,
     topics: &[OffsetFetchRequestTopic],
 ) -> Result<BTreeSet<TopicPartition>, i16> {
     let mut ids = BTreeSet::new();
     for topic in topics {
         for index in &topic.partition_indexes {
-            match find(context, &topic.name, *index) {
+            match find(context, group, &topic.name, *index) {
                 Ok(id) => drop(ids.insert(id)),
-                Err(code::NOT_COORDINATOR) => return Err(code::NOT_COORDINATOR),
+                Err(code @ (code::NOT_COORDINATOR | code::COORDINATOR_LOADING)) => {
+                    return Err(code);
+                }
                 Err(_) => {}
             }
         }

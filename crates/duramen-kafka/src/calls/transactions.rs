@@ -124,12 +124,13 @@ type Found = Vec<(String, Vec<(i32, Result<TopicPartition, i16>)>)>;
 
 fn find_all(
     context: &Context,
+    key: &str,
     operation: Result<Operation, i16>,
     topics: impl Iterator<Item = TransactionTopic>,
 ) -> Found {
     let topics = topics.map(|TransactionTopic { name, partitions }| {
         let allowed = operation.and_then(|it| authorize(context, it, Resource::Topic(&name)));
-        let find = |index| (index, allowed.and_then(|()| find(context, &name, index)));
+        let find = |index| (index, allowed.and_then(|()| find(context, key, &name, index)));
         let partitions = partitions.into_iter().map(find).collect();
         (name, partitions)
     });
@@ -157,7 +158,7 @@ pub(super) async fn add_partitions(
     let who =
         identify(context, &request.transactional_id, request.producer_id, request.producer_epoch);
     let operation = who.as_ref().map(|_| Operation::Write).map_err(|code| *code);
-    let found = find_all(context, operation, request.topics.into_iter());
+    let found = find_all(context, &request.transactional_id, operation, request.topics.into_iter());
     let ids: Result<Vec<_>, _> = found.iter().flat_map(|(_, all)| all).map(|(_, id)| *id).collect();
     let result = match (who, ids) {
         (Ok(who), Ok(ids)) => {
@@ -239,7 +240,7 @@ pub(super) async fn commit_offsets(
         name: topic.name.clone(),
         partitions: topic.partitions.iter().map(|it| it.partition_index).collect(),
     });
-    let mut found = find_all(context, allowed.map(|()| Operation::Read), topics);
+    let mut found = find_all(context, &request.group_id, allowed.map(|()| Operation::Read), topics);
     let mut offsets = Vec::new();
     let asked = request.topics.iter().flat_map(|topic| &topic.partitions);
     for (asked, (_, id)) in asked.zip(found.iter_mut().flat_map(|(_, all)| all)) {

@@ -52,21 +52,26 @@ impl ServingNode {
         Ok(find(&self.metadata().state()))
     }
 
+    /// Like [`Self::look_up`], for a topic or a part of it. An id that is deleted never returns, so
+    /// even an old copy may say so.
+    fn look_up_in_topic<T>(
+        &self,
+        id: TopicId,
+        find: impl Fn(&State) -> Result<T, BrokerError>,
+    ) -> Result<T, BrokerError> {
+        let state = self.metadata().state();
+        let found = find(&state);
+        if found.is_ok() || state.is_deleted(id) {
+            return found;
+        }
+        drop(state);
+        self.check_metadata_is_recent()?;
+        find(&self.metadata().state())
+    }
+
     /// Finds the topic that a call names; an id that is not nil must be the topic's own.
     pub(crate) fn find_topic(&self, name: &str, id: TopicId) -> Result<Arc<Topic>, BrokerError> {
-        let is_by_id = name.is_empty() && !id.is_nil();
-        let found = self.look_up(|state| {
-            if is_by_id { state.topic_by_id(id).cloned() } else { state.topic(name).cloned() }
-        })?;
-        // A request can have many partitions of a topic with a long, invalid name.
-        let Some(topic) = found else {
-            return Err(BrokerError::UnknownTopic { name: shown(name) });
-        };
-        if !id.is_nil() && topic.id != id {
-            self.check_metadata_is_recent()?;
-            return Err(BrokerError::TopicReplaced { name: shown(name), current: topic.id });
-        }
-        Ok(topic)
+        self.look_up_in_topic(id, |state| topic_in(state, name, id))
     }
 
     /// Finds the partition that a call names.
@@ -76,14 +81,15 @@ impl ServingNode {
         id: TopicId,
         partition: PartitionId,
     ) -> Result<ResolvedPartition, BrokerError> {
-        let topic = self.find_topic(name, id)?;
-        if topic.partition(partition).is_none() {
-            self.check_metadata_is_recent()?;
-            let (name, partitions) = (topic.name.clone(), topic.partitions.len());
-            return Err(BrokerError::UnknownPartition { name, partition, partitions });
-        }
-        let id = TopicPartition { topic: topic.id, partition };
-        Ok(ResolvedPartition { topic, id })
+        self.look_up_in_topic(id, |state| {
+            let topic = topic_in(state, name, id)?;
+            if topic.partition(partition).is_none() {
+                let (name, partitions) = (topic.name.clone(), topic.partitions.len());
+                return Err(BrokerError::UnknownPartition { name, partition, partitions });
+            }
+            let id = TopicPartition { topic: topic.id, partition };
+            Ok(ResolvedPartition { topic, id })
+        })
     }
 
     /// Like [`Self::find`], for calls that read or write records. Internal topics have none.
@@ -177,6 +183,19 @@ impl ServingNode {
     }
 }
 
+fn topic_in(state: &State, name: &str, id: TopicId) -> Result<Arc<Topic>, BrokerError> {
+    let topic =
+        if name.is_empty() && !id.is_nil() { state.topic_by_id(id) } else { state.topic(name) };
+    let Some(topic) = topic else {
+        return Err(BrokerError::UnknownTopic { name: shown(name) });
+    };
+    if !id.is_nil() && topic.id != id {
+        return Err(BrokerError::TopicReplaced { name: shown(name), current: topic.id });
+    }
+    Ok(Arc::clone(topic))
+}
+
+/// Shortens a name for an error. A request can have many partitions of a topic with a long, invalid name.
 pub(crate) fn shown(name: &str) -> String {
     name.chars().take(limits::SHOWN_NAME_CHARS).collect()
 }

@@ -93,7 +93,7 @@ fn accept_topic(
     for asked in partitions {
         let mut answer =
             AlteredSharePartition { partition_index: asked.partition_index, ..Default::default() };
-        match topic.clone().and_then(|topic| start_offset(&topic, &asked)) {
+        match topic.clone().and_then(|topic| start_offset(context, &topic, &asked)) {
             Ok(offset) => _ = starts.insert((topic_name.clone(), asked.partition_index), offset),
             Err(error_code) => answer.error_code = error_code,
         }
@@ -103,8 +103,9 @@ fn accept_topic(
     AlteredShareTopic { topic_name, topic_id, partitions: answers }
 }
 
-fn start_offset(topic: &Topic, asked: &ShareStart) -> Result<Offset, i16> {
+fn start_offset(context: &Context, topic: &Topic, asked: &ShareStart) -> Result<Offset, i16> {
     if !usize::try_from(asked.partition_index).is_ok_and(|it| it < topic.partitions.len()) {
+        context.broker.metadata().check_is_recent().map_err(|error| partition_code(&error))?;
         return Err(code::UNKNOWN_TOPIC_OR_PARTITION);
     }
     u64::try_from(asked.start_offset).map(Offset::new).map_err(|_| code::OFFSET_OUT_OF_RANGE)
