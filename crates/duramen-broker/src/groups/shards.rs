@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use duramen_boxed::boxed;
 use duramen_metadata::{
-    GROUPS_TOPIC, Outcome as Made, PlanError, Refusal as MetadataRefusal, plan_create_groups_topic,
+    GROUPS_TOPIC, Outcome as Made, PlanError, Refusal as MetadataRefusal, Topic,
+    plan_create_groups_topic,
 };
 use duramen_node::wait_formed;
 use duramen_types::TopicId;
@@ -108,16 +109,16 @@ pub(crate) fn is_electing(local: &ServingNode, shard: PartitionId) -> bool {
 /// Returns all shards.
 pub(crate) fn shards(local: &ServingNode) -> Vec<TopicPartition> {
     let state = local.metadata().state();
-    let Some(topic) = state.topic(GROUPS_TOPIC) else { return Vec::new() };
-    let ids = (0..).map(PartitionId::new).take(topic.partitions.len());
-    ids.map(|partition| TopicPartition { topic: topic.id, partition }).collect()
+    state.topic(GROUPS_TOPIC).map(|topic| shards_in(topic)).unwrap_or_default()
 }
 
 /// Like [`shards`], but fails if this node may have missed their creation.
 pub(crate) fn known_shards(local: &ServingNode) -> Result<Vec<TopicPartition>, BrokerError> {
     let topic = local.look_up(|state| state.topic(GROUPS_TOPIC).cloned())?;
-    if topic.is_none() {
-        return Ok(Vec::new());
-    }
-    Ok(shards(local))
+    Ok(topic.as_deref().map(shards_in).unwrap_or_default())
+}
+
+fn shards_in(topic: &Topic) -> Vec<TopicPartition> {
+    let ids = (0..).map(PartitionId::new).take(topic.partitions.len());
+    ids.map(|partition| TopicPartition { topic: topic.id, partition }).collect()
 }

@@ -27,11 +27,14 @@ pub(super) fn authorize(
     context.authorize(operation, resource).map_err(|error| group_code(&error))
 }
 
-/// Finds a partition of a topic that the caller is authorized for. `key` is the group or the
-/// transactional id whose coordinator the call is for.
+/// The partitions of a request by topic, or the reason why they are rejected.
+pub(super) type Found = Vec<(String, Vec<(i32, Result<TopicPartition, i16>)>)>;
+
+/// Finds a partition of a topic that the caller is authorized for. `coordinator_key` is the group or
+/// the transactional id of the call.
 pub(super) fn find(
     context: &Context,
-    key: &str,
+    coordinator_key: &str,
     topic: &str,
     partition: i32,
 ) -> Result<TopicPartition, i16> {
@@ -41,7 +44,9 @@ pub(super) fn find(
         context.broker.groups().group_partition(&context.session, topic, TopicId::NIL, partition);
     found.map_err(|error| match error {
         // A client that leaves its coordinator may not find it again without the metadata.
-        BrokerError::MetadataUnavailable { .. } if context.broker.groups().is_coordinator(key) => {
+        BrokerError::MetadataUnavailable { .. }
+            if context.broker.groups().is_coordinator(coordinator_key) =>
+        {
             code::COORDINATOR_LOADING
         }
         BrokerError::Denied { .. }

@@ -9,7 +9,7 @@ use duramen_group::{CommittedOffset, GroupName};
 use duramen_types::TopicPartition;
 use tokio::task::coop::consume_budget;
 
-use super::groups::{authorize, find};
+use super::groups::{Found, authorize, find};
 use super::{distinct, epoch};
 use crate::context::Context;
 use crate::error::{code, group_code};
@@ -64,6 +64,7 @@ fn lacks_coordinator(answer: &OffsetFetchResponse) -> bool {
 
 /// After `NOT_COORDINATOR`, librdkafka finds the new coordinator, but asks it only if an offset was
 /// unstable. Otherwise it never reads the partitions. Sarama needs the true code in each partition.
+/// The same mark keeps it asking after `COORDINATOR_LOADING`.
 fn make_librdkafka_retry(topics: &mut [OffsetFetchResponseTopic]) {
     /// Means "ask for the committed offset". After -1, librdkafka would apply `auto.offset.reset`
     /// if its assignment has changed during the request.
@@ -100,69 +101,66 @@ async fn fetch_offsets(
     asked: Option<Vec<OffsetFetchRequestTopic>>,
     require_stable: bool,
 ) -> OffsetFetchResponseGroup {
-    let read = read_asked(context, &group_id, asked.as_deref(), require_stable).await;
-    let (found, error_code) = match read {
-        Ok(found) => (found, code::NONE),
-        Err(code) => (BTreeMap::new(), code),
+    let Some(asked) = asked else {
+        let (topics, error_code) =
+            match read_offsets(context, &group_id, None, require_stable).await {
+                Ok(found) => (all_offsets(context, &found), code::NONE),
+                Err(error) => (Vec::new(), group_code(&error)),
+            };
+        return OffsetFetchResponseGroup { group_id, topics, error_code };
     };
-    let topics = match asked {
-        Some(asked) => distinct(asked, |it| it.name.clone())
-            .into_iter()
-            .map(|OffsetFetchRequestTopic { name, partition_indexes }| {
-                let allowed = match error_code {
-                    code::NONE => authorize(context, Operation::Describe, Resource::Topic(&name)),
-                    code => Err(code),
-                };
-                let partition = |index: i32| match allowed
-                    .and_then(|()| find(context, &group_id, &name, index))
-                {
-                    Ok(id) => found_partition(index, found.get(&id)),
-                    Err(code::UNKNOWN_TOPIC_OR_PARTITION) => {
-                        committed_partition(index, None, code::NONE)
-                    }
-                    Err(code) => committed_partition(index, None, code),
-                };
-                let indexes = distinct(partition_indexes, |index| *index);
-                let partitions = indexes.into_iter().map(partition).collect();
-                OffsetFetchResponseTopic { name, partitions }
-            })
-            .collect(),
-        None => all_offsets(context, &found),
+    // A second look-up could find a topic whose offsets were not read.
+    let named = find_named(context, &group_id, asked);
+    let read = read_named(context, &group_id, &named, require_stable).await;
+    let partition = |(index, id): (i32, Result<TopicPartition, i16>)| match (&read, id) {
+        (Err(code), _) => committed_partition(index, None, *code),
+        (Ok(found), Ok(id)) => found_partition(index, found.get(&id)),
+        (Ok(_), Err(code::UNKNOWN_TOPIC_OR_PARTITION)) => {
+            committed_partition(index, None, code::NONE)
+        }
+        (Ok(_), Err(code)) => committed_partition(index, None, code),
     };
+    let mut topics = Vec::new();
+    for (name, partitions) in named {
+        let partitions = partitions.into_iter().map(partition).collect();
+        topics.push(OffsetFetchResponseTopic { name, partitions });
+    }
+    let error_code = read.err().unwrap_or(code::NONE);
     OffsetFetchResponseGroup { group_id, topics, error_code }
 }
 
-async fn read_asked(
-    context: &Context,
-    group: &str,
-    asked: Option<&[OffsetFetchRequestTopic]>,
-    require_stable: bool,
-) -> Result<Offsets, i16> {
-    let ids = asked.map(|topics| existing(context, group, topics)).transpose()?;
-    let read = read_offsets(context, group, ids.as_ref(), require_stable).await;
-    read.map_err(|error| group_code(&error))
+fn find_named(context: &Context, group: &str, asked: Vec<OffsetFetchRequestTopic>) -> Found {
+    let mut named = Found::new();
+    for topic in distinct(asked, |it| it.name.clone()) {
+        let allowed = authorize(context, Operation::Describe, Resource::Topic(&topic.name));
+        let mut partitions = Vec::new();
+        for index in distinct(topic.partition_indexes, |index| *index) {
+            let id = allowed.and_then(|()| find(context, group, &topic.name, index));
+            partitions.push((index, id));
+        }
+        named.push((topic.name, partitions));
+    }
+    named
 }
 
-/// Returns the partitions that exist. Fails if this node cannot tell, because a consumer that gets no
-/// offset applies `auto.offset.reset`.
-fn existing(
+/// Reads the offsets of the partitions that exist. Fails if this node cannot tell which do, because a
+/// consumer that gets no offset applies `auto.offset.reset`.
+async fn read_named(
     context: &Context,
     group: &str,
-    topics: &[OffsetFetchRequestTopic],
-) -> Result<BTreeSet<TopicPartition>, i16> {
+    named: &Found,
+    require_stable: bool,
+) -> Result<Offsets, i16> {
     let mut ids = BTreeSet::new();
-    for topic in topics {
-        for index in &topic.partition_indexes {
-            match find(context, group, &topic.name, *index) {
-                Ok(id) => drop(ids.insert(id)),
-                Err(code @ (code::NOT_COORDINATOR | code::COORDINATOR_LOADING)) => {
-                    return Err(code);
-                }
-                Err(_) => {}
-            }
+    for (_, id) in named.iter().flat_map(|(_, partitions)| partitions) {
+        match *id {
+            Ok(id) => drop(ids.insert(id)),
+            Err(code @ (code::NOT_COORDINATOR | code::COORDINATOR_LOADING)) => return Err(code),
+            Err(_) => {}
         }
     }
-    Ok(ids)
+    let read = read_offsets(context, group, Some(&ids), require_stable).await;
+    read.map_err(|error| group_code(&error))
 }
 
 /// The committed offsets of a group. `None` stands for one that an open transaction may change.

@@ -11,10 +11,10 @@ use duramen_group::classic::ClassicError;
 use duramen_group::{GroupName, InstanceId, MemberId, OffsetCommit, Refusal};
 use duramen_record::BatchHeader;
 use duramen_transaction::{Producer, TransactionalId, Verdict};
-use duramen_types::{Offset, ProducerEpoch, ProducerId, TopicPartition};
+use duramen_types::{Offset, ProducerEpoch, ProducerId};
 use futures::future::join_all;
 
-use super::groups::{authorize, find};
+use super::groups::{Found, authorize, find};
 use super::offsets::partition_name;
 use super::term;
 use crate::context::Context;
@@ -119,18 +119,16 @@ async fn join_partition(
     transactions.join_transaction(&context.session(), &membership, &name).await.map(Some)
 }
 
-/// The partitions of a request by topic, or the reason why they are rejected.
-type Found = Vec<(String, Vec<(i32, Result<TopicPartition, i16>)>)>;
-
 fn find_all(
     context: &Context,
-    key: &str,
+    coordinator_key: &str,
     operation: Result<Operation, i16>,
     topics: impl Iterator<Item = TransactionTopic>,
 ) -> Found {
     let topics = topics.map(|TransactionTopic { name, partitions }| {
         let allowed = operation.and_then(|it| authorize(context, it, Resource::Topic(&name)));
-        let find = |index| (index, allowed.and_then(|()| find(context, key, &name, index)));
+        let find =
+            |index| (index, allowed.and_then(|()| find(context, coordinator_key, &name, index)));
         let partitions = partitions.into_iter().map(find).collect();
         (name, partitions)
     });

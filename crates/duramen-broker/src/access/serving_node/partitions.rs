@@ -66,6 +66,7 @@ impl ServingNode {
         }
         drop(state);
         self.check_metadata_is_recent()?;
+        // The node may have caught up since the first look.
         find(&self.metadata().state())
     }
 

@@ -84,6 +84,8 @@ fn accept_topic(
     ShareStartTopic { topic_name, partitions }: ShareStartTopic,
     starts: &mut BTreeMap<Place, Offset>,
 ) -> AlteredShareTopic {
+    // This comes first, because the node may catch up just after the look-up.
+    let is_recent = context.broker.metadata().check_is_recent().map_err(|it| partition_code(&it));
     let topic = context
         .authorize(Operation::Read, Resource::Topic(&topic_name))
         .and_then(|()| context.broker.queues().look_up_topic(&context.session(), &topic_name))
@@ -93,7 +95,7 @@ fn accept_topic(
     for asked in partitions {
         let mut answer =
             AlteredSharePartition { partition_index: asked.partition_index, ..Default::default() };
-        match topic.clone().and_then(|topic| start_offset(context, &topic, &asked)) {
+        match topic.clone().and_then(|topic| start_offset(&topic, &asked, is_recent)) {
             Ok(offset) => _ = starts.insert((topic_name.clone(), asked.partition_index), offset),
             Err(error_code) => answer.error_code = error_code,
         }
@@ -103,9 +105,13 @@ fn accept_topic(
     AlteredShareTopic { topic_name, topic_id, partitions: answers }
 }
 
-fn start_offset(context: &Context, topic: &Topic, asked: &ShareStart) -> Result<Offset, i16> {
+fn start_offset(
+    topic: &Topic,
+    asked: &ShareStart,
+    is_recent: Result<(), i16>,
+) -> Result<Offset, i16> {
     if !usize::try_from(asked.partition_index).is_ok_and(|it| it < topic.partitions.len()) {
-        context.broker.metadata().check_is_recent().map_err(|error| partition_code(&error))?;
+        is_recent?;
         return Err(code::UNKNOWN_TOPIC_OR_PARTITION);
     }
     u64::try_from(asked.start_offset).map(Offset::new).map_err(|_| code::OFFSET_OUT_OF_RANGE)
