@@ -34,6 +34,12 @@ def fetch_offset(servers, node, topic):
     return answer["error_code"], answer.get("topics") and answer["topics"][0]["partitions"][0]["committed_offset"]
 
 
+def try_commit(servers, node, topic):
+    offsets = [{"name": topic, "partitions": [{"partition_index": 0, "committed_offset": 7}]}]
+    answer = call(servers, node, "OffsetCommit", 2, group_id="readers", generation_id_or_member_epoch=-1, member_id="", topics=offsets)
+    return answer["topics"][0]["partitions"][0]["error_code"] == 0
+
+
 def shard(servers):
     return servers.json("topic describe __duramen_groups", "")["partitions"][SHARD]
 
@@ -104,7 +110,9 @@ def test_node_without_a_majority_denies_nothing_that_it_may_have_missed(tmp_path
             if absence == "stopped":
                 servers.stop([3])
             servers.run(f"topic create recent --partitions 1 --replicas 2 --servers {HOST}:{servers.port(1, GRPC)}", "")
-            commit(servers, "early", 7)
+            # A client library could ask node 3.
+            wait_for(lambda: call(servers, 1, "FindCoordinator", 0, key="readers")["error_code"] == 0)
+            wait_for(lambda: try_commit(servers, 1, "early") or try_commit(servers, 2, "early"))
             for node in [1, 2]:
                 servers.processes[node].kill()
                 servers.processes[node].wait()
