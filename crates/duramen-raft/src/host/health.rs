@@ -30,15 +30,17 @@ impl RaftHost {
         2 * others.iter().filter(|node| self.links.answers(**node)).count() < others.len()
     }
 
-    /// Whether another node keeps its link, but has answered nothing for about an election.
+    /// Whether another node has answered nothing on an open link for about an election. That holds
+    /// until it answers or has a new link.
     #[must_use]
     pub fn is_node_frozen(&self, node: NodeId) -> bool {
         self.links.silent_for(node) >= limits::FROZEN_AFTER + self.links.patience()
     }
 
-    /// Waits until [`Self::is_node_frozen`] holds.
+    /// Waits until a node is frozen and keeps its link. Without a link, a call fails by itself, and
+    /// tells whether it was sent.
     pub async fn until_frozen(&self, node: NodeId) {
-        while !self.is_node_frozen(node) {
+        while !(self.is_node_frozen(node) && self.is_node_up(node)) {
             tokio::time::sleep(limits::HEALTH_INTERVAL).await;
         }
     }

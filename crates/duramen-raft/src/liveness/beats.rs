@@ -60,9 +60,10 @@ impl Beats {
                 }
             };
             let is_intact = peer.take_answers(groups, on_answer).is_some();
-            if was_silent && !(is_intact && peer.is_silent()) {
+            // A node whose link has ended stays silent until it has a new one.
+            if was_silent && is_intact && !peer.is_silent() {
                 self.links.set_silent(*node, false);
-                has_returned |= is_intact;
+                has_returned = true;
             }
             is_intact
         });

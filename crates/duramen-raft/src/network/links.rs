@@ -194,7 +194,7 @@ impl Links {
         node == self.local.node || self.lock().get(&node).is_some_and(answers)
     }
 
-    /// For how long a node has been silent; zero if it answers beats or has no link.
+    /// For how long a node has been silent; zero if it answers beats, or did until its link ended.
     pub(crate) fn silent_for(&self, node: NodeId) -> Duration {
         let since = self.lock().get(&node).and_then(|peer| peer.silent_since);
         since.map_or(Duration::ZERO, |since| since.elapsed())

@@ -1,11 +1,11 @@
 //! The loss of a node or a replica causes the elections that are needed, and no other work.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_log::LogOptions;
-use duramen_types::{PartitionId, Term, TopicId, TopicPartition};
+use duramen_types::{NodeId, PartitionId, Term, TopicId, TopicPartition};
 
 use super::cluster::{Cluster, PARTITION, hold_syncs};
 use super::node::replica;
@@ -278,6 +278,37 @@ fn late_answers_do_not_extend_the_read_lease() {
     assert!(cluster.call(leader, led_ago).unwrap() >= limits::LEADER_LEASE);
     let lease = |host: Arc<RaftHost>| async move { host.group(PARTITION).unwrap().read_lease() };
     assert_eq!(cluster.call(leader, lease), None);
+}
+
+#[test]
+fn node_stays_frozen_when_its_link_ends_and_until_it_answers() {
+    let (mut cluster, leader, followers) = idle_group(96);
+    let host = cluster.node(leader).host().unwrap();
+    let frozen = NodeId::new(followers[0]);
+    let others = [leader, followers[1]];
+    cluster.cut(followers[0], &others);
+    cluster.pass(Duration::from_secs(3));
+    let mut links_seen = BTreeSet::new();
+    for _ in 0..100 {
+        let host = host.clone();
+        let states = move |_| async move { (host.is_node_up(frozen), host.is_node_frozen(frozen)) };
+        let (is_up, is_frozen) = cluster.call(leader, states);
+        assert!(is_frozen, "link is up: {is_up}");
+        links_seen.insert(is_up);
+        cluster.pass(Duration::from_millis(100));
+    }
+    assert_eq!(links_seen, [true, false].into());
+
+    // A call without a link fails by itself, and then tells whether it was sent.
+    let waiting = host.clone();
+    let wait = move |_| async move {
+        tokio::time::timeout(Duration::from_secs(1), waiting.until_frozen(frozen)).await
+    };
+    cluster.call(leader, wait).unwrap_err();
+
+    cluster.heal(followers[0], &others);
+    cluster.pass(Duration::from_secs(5));
+    assert!(!cluster.call(leader, move |_| async move { host.is_node_frozen(frozen) }));
 }
 
 #[test]
