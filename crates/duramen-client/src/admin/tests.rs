@@ -52,9 +52,9 @@ async fn retry_succeeds_after_a_lost_response() {
     assert_eq!(error.code(), Some(ErrorCode::TopicExists));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn move_without_a_response_is_checked_before_an_error_is_returned() {
-    let fake = Fake::with_topic(2, 1).await;
+    let fake = Fake::in_memory(2, 1).await;
     let options = ClientOptions { request_timeout: Duration::from_millis(200), ..fake.options() };
     let admin = Client::with_env(fake.env.clone(), options).await.unwrap().admin();
     let (from, to) = (NodeId::new(1), NodeId::new(7));
@@ -79,15 +79,15 @@ async fn move_without_a_response_is_checked_before_an_error_is_returned() {
     assert_eq!(error.code(), Some(ErrorCode::InvalidRequest));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn calls_are_retried_while_the_cluster_is_busy_and_end_with_a_typed_error() {
-    let fake = Fake::start(2).await;
+    let fake = Fake::in_memory(2, 1).await;
     let options = ClientOptions { request_timeout: Duration::from_millis(200), ..fake.options() };
     let client = Client::with_env(fake.env.clone(), options).await.unwrap();
     fake.lock()
         .admin_faults
         .extend([Fault::Refuse(ErrorCode::Unavailable), Fault::Refuse(ErrorCode::ShuttingDown)]);
-    assert!(client.admin().list_topics().await.unwrap().is_empty());
+    assert_eq!(client.admin().list_topics().await.unwrap().len(), 1);
     let busy = std::iter::repeat_n(Fault::Refuse(ErrorCode::Overloaded), 100);
     fake.lock().admin_faults.extend(busy);
     let error = client.admin().list_topics().await.unwrap_err();
@@ -95,9 +95,9 @@ async fn calls_are_retried_while_the_cluster_is_busy_and_end_with_a_typed_error(
     assert_eq!(error.kind(), ErrorKind::Retry);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unreachable_seeds_are_skipped_and_cause_a_timeout_if_there_are_no_others() {
-    let fake = Fake::start(1).await;
+    let fake = Fake::in_memory(1, 1).await;
     let alive = fake.options().seeds[0].clone();
     let closed = {
         let listener = fake.env.net.listen("127.0.0.1:0").await.unwrap();

@@ -132,9 +132,9 @@ async fn records_are_not_stored_twice_after_a_lost_response() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn request_is_retried_without_a_response() {
-    let fake = Fake::with_topic(1, 1).await;
+    let fake = Fake::in_memory(1, 1).await;
     let options =
         crate::ClientOptions { request_timeout: Duration::from_millis(50), ..fake.options() };
     let client = Client::with_env(fake.env.clone(), options).await.unwrap();
@@ -344,9 +344,9 @@ async fn deleted_topic_is_an_error_after_several_attempts() {
     assert!(matches!(error, ClientError::UnknownTopic { .. }), "{error:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn timeout_error_tells_whether_the_record_may_be_stored() {
-    let fake = Fake::with_topic(1, 1).await;
+    let fake = Fake::in_memory(1, 1).await;
     let options = || ProducerOptions { delivery_timeout: Duration::from_millis(150), ..single() };
     // All attempts are rejected, so the record is certainly not stored.
     let refused = producer(&fake, options()).await;
@@ -368,9 +368,9 @@ async fn timeout_error_tells_whether_the_record_may_be_stored() {
     assert_eq!(fake.values(0), ["c", "d"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn next_batch_is_not_mistaken_for_one_with_an_unknown_outcome() {
-    let fake = Fake::with_topic(1, 1).await;
+    let fake = Fake::in_memory(1, 1).await;
     let options = ProducerOptions { delivery_timeout: Duration::from_millis(150), ..single() };
     let producer = producer(&fake, options).await;
     fake.lock().faults.push_back(Fault::StoreAndForget);
