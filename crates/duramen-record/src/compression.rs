@@ -13,6 +13,10 @@ mod snappy;
 #[cfg(any(test, all(feature = "zstd-read", not(feature = "zstd"))))]
 mod zstd_read;
 
+// With both features, the C library reads, and cargo would warn of an unused dependency.
+#[cfg(all(feature = "zstd-read", feature = "zstd"))]
+use ruzstd as _;
+
 use std::borrow::Cow;
 use std::fmt;
 use std::io::{self, BufRead, Write};
