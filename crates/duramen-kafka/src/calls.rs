@@ -71,7 +71,7 @@ pub(crate) fn answer<'a>(
         Api::OffsetCommit => call!(groups::offset_commit),
         Api::OffsetFetch => call!(offset_fetch::offset_fetch),
         Api::FindCoordinator if context.broker.is_cut_off() => ready(Err(Rejected::CutOff)).boxed(),
-        Api::FindCoordinator => call!(members::find_coordinator),
+        Api::FindCoordinator => call!(members::find_coordinator, ?),
         Api::JoinGroup => call!(members::join_group),
         Api::Heartbeat => call!(members::heartbeat),
         Api::LeaveGroup => call!(members::leave_group),
@@ -82,7 +82,7 @@ pub(crate) fn answer<'a>(
         Api::CreateTopics => call!(topics::create_topics),
         Api::DeleteTopics => call!(topics::delete_topics),
         Api::DeleteRecords => call!(offsets::delete_records),
-        Api::InitProducerId => call!(produce::init_producer_id),
+        Api::InitProducerId => call!(produce::init_producer_id, ?),
         Api::OffsetForLeaderEpoch => call!(offsets::offset_for_leader_epoch),
         Api::DescribeAcls => call!(acls::describe_acls),
         Api::CreateAcls => call!(acls::create_acls),
@@ -239,7 +239,7 @@ mod tests {
         assert_eq!(codes, [code::NOT_COORDINATOR; 4]);
         // Java producers would look for a transaction coordinator after the other codes.
         let issued = InitProducerIdRequest::default();
-        let refused = produce::init_producer_id(&context, &header, issued).await;
+        let refused = produce::init_producer_id(&context, &header, issued).await.unwrap();
         assert_eq!(refused.error_code, code::COORDINATOR_LOADING);
     }
 

@@ -36,6 +36,8 @@ pub(crate) struct Context {
     pub(crate) fetch_session: Arc<SessionSlot>,
     /// Whether the client has named itself as librdkafka or one of its wrappers.
     pub(crate) is_librdkafka: Arc<AtomicBool>,
+    /// Whether the client has got the list of nodes on this connection.
+    pub(crate) knows_nodes: Arc<AtomicBool>,
     /// Whether another node has passed the request on.
     pub(crate) is_relayed: bool,
     /// Identifies the connection on this node.
@@ -135,6 +137,7 @@ impl Context {
             share: Arc::default(),
             election_wait: Arc::default(),
             is_librdkafka: Arc::default(),
+            knows_nodes: Arc::default(),
             is_relayed: false,
             fetch_session: Arc::new(SessionSlot::new(Arc::new(tokio::sync::Semaphore::new(0)), 0)),
             connection: 0,

@@ -26,8 +26,9 @@ pub(crate) enum Rejected {
     /// The node knows no leader for the client. librdkafka keeps asking a node that answers.
     #[error("this node is cut off from a majority of the nodes")]
     CutOff,
-    /// The node's list of topics may be outdated, and the protocol has no error code for that.
-    #[error("this node has stepped aside, and may not know all topics")]
+    /// The node gets no changes of the metadata. No error code sends a client to another node for a
+    /// call that any node may answer.
+    #[error("this node has stepped aside, and its metadata is outdated")]
     Outdated,
     /// A fault was injected.
     #[error("an injected fault drops the response")]

@@ -40,6 +40,7 @@ pub fn serve<'a>(
             share: Arc::clone(&share),
             election_wait: Arc::default(),
             is_librdkafka: Arc::default(),
+            knows_nodes: Arc::default(),
             is_relayed: false,
             fetch_session: Arc::new(SessionSlot::new(Arc::clone(&session_room), number)),
             connection: number,

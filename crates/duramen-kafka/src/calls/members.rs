@@ -21,7 +21,7 @@ use super::node_id;
 use crate::address::{address_of, split_address};
 use crate::consumer;
 use crate::context::Context;
-use crate::error::{classic_code, code, group_code};
+use crate::error::{Rejected, classic_code, code, group_code};
 use crate::format::RequestHeader;
 use crate::limits;
 use crate::messages::*;
@@ -38,31 +38,45 @@ pub(super) async fn find_coordinator(
     context: &Context,
     header: &RequestHeader,
     request: FindCoordinatorRequest,
-) -> FindCoordinatorResponse {
+) -> Result<FindCoordinatorResponse, Rejected> {
     let is_batched = header.version >= 4;
     let keys = if is_batched { request.coordinator_keys } else { vec![request.key] };
     let mut coordinators = Vec::with_capacity(keys.len());
     let asked = Instant::now();
     for key in keys {
         consume_budget().await;
-        coordinators.push(coordinator(context, key, request.key_type, asked).await);
+        coordinators.push(coordinator(context, key, request.key_type, asked).await?);
     }
     if is_batched {
-        return FindCoordinatorResponse { coordinators, ..Default::default() };
+        return Ok(FindCoordinatorResponse { coordinators, ..Default::default() });
     }
     let Coordinator { node_id, host, port, error_code, error_message, .. } =
         coordinators.pop().unwrap_or_default();
-    FindCoordinatorResponse { error_code, error_message, node_id, host, port, ..Default::default() }
+    Ok(FindCoordinatorResponse {
+        error_code,
+        error_message,
+        node_id,
+        host,
+        port,
+        ..Default::default()
+    })
 }
 
-async fn coordinator(context: &Context, key: String, kind: i8, asked: Instant) -> Coordinator {
-    let refused = |key, error_code, reason: String| Coordinator {
-        key,
-        node_id: -1,
-        host: String::new(),
-        port: -1,
-        error_code,
-        error_message: Some(reason),
+async fn coordinator(
+    context: &Context,
+    key: String,
+    kind: i8,
+    asked: Instant,
+) -> Result<Coordinator, Rejected> {
+    let refused = |key, error_code, reason: String| {
+        Ok(Coordinator {
+            key,
+            node_id: -1,
+            host: String::new(),
+            port: -1,
+            error_code,
+            error_message: Some(reason),
+        })
     };
     let (broker, session) = (&context.broker, context.session());
     let found = loop {
@@ -95,13 +109,13 @@ async fn coordinator(context: &Context, key: String, kind: i8, asked: Instant) -
             refused(key, code::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, error.describe())
         }
         Ok(found) => match split_address(address_of(&found.node, context.side)) {
-            Some((host, port)) => Coordinator {
+            Some((host, port)) => Ok(Coordinator {
                 key,
                 node_id: node_id(found.node.id),
                 host,
                 port,
                 ..Default::default()
-            },
+            }),
             None => {
                 let reason = format!("node {} has no Kafka listener", found.node.id);
                 refused(key, code::COORDINATOR_NOT_AVAILABLE, reason)
@@ -110,6 +124,7 @@ async fn coordinator(context: &Context, key: String, kind: i8, asked: Instant) -
         Err(error @ BrokerError::Denied { .. }) => {
             refused(key, group_code(&error), error.describe())
         }
+        Err(BrokerError::SteppedAside(_)) => Err(Rejected::Outdated),
         Err(error) => refused(key, code::COORDINATOR_NOT_AVAILABLE, error.describe()),
     }
 }

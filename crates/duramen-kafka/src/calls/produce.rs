@@ -295,24 +295,27 @@ pub(super) async fn init_producer_id(
     context: &Context,
     header: &RequestHeader,
     request: InitProducerIdRequest,
-) -> InitProducerIdResponse {
+) -> Result<InitProducerIdResponse, Rejected> {
     let refused = |error_code| InitProducerIdResponse {
         error_code,
         producer_epoch: -1,
         ..Default::default()
     };
     if request.transactional_id.is_some() {
-        return transactions::init(context, header, request).await;
+        return Ok(transactions::init(context, header, request).await);
     }
     let issued = async {
         faults::refuse(context, Call::InitProducer)?;
         context.broker.log().init_producer(&context.session()).await
     };
     match issued.await {
-        Ok(id) => InitProducerIdResponse { producer_id: signed(id.get()), ..Default::default() },
-        Err(BrokerError::Denied { .. }) => refused(code::CLUSTER_AUTHORIZATION_FAILED),
+        Ok(id) => {
+            Ok(InitProducerIdResponse { producer_id: signed(id.get()), ..Default::default() })
+        }
+        Err(BrokerError::Denied { .. }) => Ok(refused(code::CLUSTER_AUTHORIZATION_FAILED)),
+        Err(BrokerError::SteppedAside(_)) => Err(Rejected::Outdated),
         // Clients retry this code without looking for a transaction coordinator.
-        Err(_) => refused(code::COORDINATOR_LOADING),
+        Err(_) => Ok(refused(code::COORDINATOR_LOADING)),
     }
 }
 
