@@ -7,10 +7,10 @@ import zlib
 
 import pytest
 import requests
-from confluent_kafka import ConsumerGroupTopicPartitions, KafkaError, Producer, TopicPartition
+from confluent_kafka import ConsumerGroupTopicPartitions, KafkaError, TopicPartition
 from confluent_kafka.admin import AdminClient
-from differential.wire import CLOSED, Node
-from secured import GRPC, HOST, HTTP, KAFKA, PATIENCE, PEER, Servers, freeze, wait_for
+from differential.wire import Node
+from secured import GRPC, HOST, HTTP, KAFKA, PEER, Servers, freeze, wait_for
 from sick.network import Proxy
 
 SHARD = zlib.crc32(b"readers") % 16
@@ -130,44 +130,6 @@ def test_node_without_a_majority_denies_nothing_that_it_may_have_missed(tmp_path
         servers.start([1, 2], "off")
         wait_for(lambda: servers.page(3, "/v1/groups/readers", tls=False)[0] == 200)
         wait_for(lambda: servers.page(3, "/v1/topics/never", tls=False)[0] == 404)
-
-
-def test_node_that_cannot_be_reached_sends_kafka_clients_to_the_others(tmp_path, subtests):
-    with Servers(tmp_path, 3) as servers:
-        proxy = Proxy((HOST, servers.port(4, PEER)), (HOST, servers.port(3, PEER)))
-        servers.start(servers.ids, "off", options=lambda node: f"--advertise-peer {HOST}:{servers.port(4, PEER)}" * (node == 3))
-        servers.run("topic create early --partitions 1", "")
-        wait_for(lambda: servers.page(3, "/v1/topics/early", tls=False)[0] == 200)
-        with proxy.refusing():
-            wait_for(lambda: "stepped aside" in servers.page(3, "/v1/topics", tls=False)[1])
-            servers.run(f"topic create recent --partitions 1 --replicas 2 --servers {HOST}:{servers.port(1, GRPC)}", "")
-            # librdkafka would repeat these calls at the same node after any code.
-            topics = [{"name": "early"}, {"name": "recent"}]
-            calls = [
-                ("DescribeTopicPartitions", 0, {"topics": topics, "response_partition_limit": 10, "cursor": None}),
-                ("FindCoordinator", 0, {"key": "readers"}),
-                ("FindCoordinator", 4, {"key_type": 1, "coordinator_keys": ["writer"]}),
-                ("InitProducerId", 0, {"transactional_id": None}),
-            ]
-            for api, version, fields in calls:
-                with subtests.test(f"{api} {version}"):
-                    assert call(servers, 3, api, version, **fields) == CLOSED
-            with subtests.test("Metadata"), contextlib.closing(Node(f"{HOST}:{servers.port(3, KAFKA)}")) as connection:
-                first, known, again = [connection.call("Metadata", 1, topics=it) for it in (topics, topics[:1], topics)]
-                assert len(first["brokers"]) == 3
-                assert [it["error_code"] for it in first["topics"] + known["topics"]] == [0, KafkaError.LEADER_NOT_AVAILABLE, 0]
-                assert again == CLOSED
-            # Each client picks any node after the first answer.
-            for offset in range(8):
-                settings = {"bootstrap.servers": f"{HOST}:{servers.port(3, KAFKA)}", "log_level": 0}
-                producer = Producer({**settings, "enable.idempotence": True})
-                producer.produce("recent", b"a")
-                assert producer.flush(PATIENCE) == 0
-                offsets = ConsumerGroupTopicPartitions("readers", [TopicPartition("recent", 0, offset)])
-                admin = AdminClient(settings)
-                [partition] = admin.alter_consumer_group_offsets([offsets])["readers"].result().topic_partitions
-                assert partition.error is None
-            assert servers.page(1, "/v1/topics/recent/records", tls=False)[1].count('"value":"a"') == 8
 
 
 def test_node_that_reaches_too_few_voters_denies_nothing(tmp_path):

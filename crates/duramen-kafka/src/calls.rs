@@ -65,7 +65,10 @@ pub(crate) fn answer<'a>(
     }
     match api {
         Api::Produce | Api::SaslHandshake | Api::SaslAuthenticate => ready(Ok(None)).boxed(),
-        Api::Fetch => answer_fetch(context, header, message).boxed(),
+        Api::Fetch => {
+            context.refusals.forget();
+            answer_fetch(context, header, message).boxed()
+        }
         Api::ListOffsets => call!(offsets::list_offsets),
         Api::Metadata => call!(metadata::metadata, ?),
         Api::OffsetCommit => call!(groups::offset_commit),

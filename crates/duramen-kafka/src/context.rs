@@ -10,6 +10,7 @@ use duramen_net::{Account, Remote, Side};
 
 use crate::election_wait::ElectionWait;
 use crate::fetch_session::SessionSlot;
+use crate::refusals::Refusals;
 use crate::share::ShareState;
 
 /// The configuration of the listener.
@@ -34,10 +35,9 @@ pub(crate) struct Context {
     pub(crate) share: Arc<ShareState>,
     pub(crate) election_wait: Arc<ElectionWait>,
     pub(crate) fetch_session: Arc<SessionSlot>,
+    pub(crate) refusals: Arc<Refusals>,
     /// Whether the client has named itself as librdkafka or one of its wrappers.
     pub(crate) is_librdkafka: Arc<AtomicBool>,
-    /// Whether the client has got the list of nodes on this connection.
-    pub(crate) knows_nodes: Arc<AtomicBool>,
     /// Whether another node has passed the request on.
     pub(crate) is_relayed: bool,
     /// Identifies the connection on this node.
@@ -136,8 +136,8 @@ impl Context {
             options: KafkaOptions::default(),
             share: Arc::default(),
             election_wait: Arc::default(),
+            refusals: Arc::default(),
             is_librdkafka: Arc::default(),
-            knows_nodes: Arc::default(),
             is_relayed: false,
             fetch_session: Arc::new(SessionSlot::new(Arc::new(tokio::sync::Semaphore::new(0)), 0)),
             connection: 0,

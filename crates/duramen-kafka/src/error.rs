@@ -26,8 +26,7 @@ pub(crate) enum Rejected {
     /// The node knows no leader for the client. librdkafka keeps asking a node that answers.
     #[error("this node is cut off from a majority of the nodes")]
     CutOff,
-    /// The node gets no changes of the metadata. No error code sends a client to another node for a
-    /// call that any node may answer.
+    /// Another node has newer metadata, and the protocol has no error code for that.
     #[error("this node has stepped aside, and its metadata is outdated")]
     Outdated,
     /// A fault was injected.

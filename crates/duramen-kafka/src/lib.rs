@@ -35,6 +35,7 @@ mod limits;
 mod login;
 mod messages;
 mod pattern;
+mod refusals;
 mod relay;
 mod serve;
 mod settings;

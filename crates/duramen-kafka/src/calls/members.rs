@@ -2,6 +2,7 @@
 //! `LeaveGroup`.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,6 +26,7 @@ use crate::error::{Rejected, classic_code, code, group_code};
 use crate::format::RequestHeader;
 use crate::limits;
 use crate::messages::*;
+use crate::refusals::is_outdated;
 
 /// Maximum length of a client's name in bytes. The rest is removed.
 const CLIENT_BYTES_MAX: usize = 200;
@@ -45,7 +47,14 @@ pub(super) async fn find_coordinator(
     let asked = Instant::now();
     for key in keys {
         consume_budget().await;
-        coordinators.push(coordinator(context, key, request.key_type, asked).await?);
+        coordinators.push(coordinator(context, key, request.key_type, asked).await);
+    }
+    if coordinators.iter().any(|it| it.error_code == code::COORDINATOR_NOT_AVAILABLE) {
+        // Its admin client asks again only after a connection has opened or closed.
+        if context.is_librdkafka.load(Ordering::Relaxed) && is_outdated(&context.broker) {
+            return Err(Rejected::Outdated);
+        }
+        context.refusals.count(&context.broker)?;
     }
     if is_batched {
         return Ok(FindCoordinatorResponse { coordinators, ..Default::default() });
@@ -62,21 +71,14 @@ pub(super) async fn find_coordinator(
     })
 }
 
-async fn coordinator(
-    context: &Context,
-    key: String,
-    kind: i8,
-    asked: Instant,
-) -> Result<Coordinator, Rejected> {
-    let refused = |key, error_code, reason: String| {
-        Ok(Coordinator {
-            key,
-            node_id: -1,
-            host: String::new(),
-            port: -1,
-            error_code,
-            error_message: Some(reason),
-        })
+async fn coordinator(context: &Context, key: String, kind: i8, asked: Instant) -> Coordinator {
+    let refused = |key, error_code, reason: String| Coordinator {
+        key,
+        node_id: -1,
+        host: String::new(),
+        port: -1,
+        error_code,
+        error_message: Some(reason),
     };
     let (broker, session) = (&context.broker, context.session());
     let found = loop {
@@ -109,13 +111,13 @@ async fn coordinator(
             refused(key, code::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, error.describe())
         }
         Ok(found) => match split_address(address_of(&found.node, context.side)) {
-            Some((host, port)) => Ok(Coordinator {
+            Some((host, port)) => Coordinator {
                 key,
                 node_id: node_id(found.node.id),
                 host,
                 port,
                 ..Default::default()
-            }),
+            },
             None => {
                 let reason = format!("node {} has no Kafka listener", found.node.id);
                 refused(key, code::COORDINATOR_NOT_AVAILABLE, reason)
@@ -124,7 +126,6 @@ async fn coordinator(
         Err(error @ BrokerError::Denied { .. }) => {
             refused(key, group_code(&error), error.describe())
         }
-        Err(BrokerError::SteppedAside(_)) => Err(Rejected::Outdated),
         Err(error) => refused(key, code::COORDINATOR_NOT_AVAILABLE, error.describe()),
     }
 }

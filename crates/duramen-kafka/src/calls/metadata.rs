@@ -1,7 +1,5 @@
 //! `Metadata` and `DescribeTopicPartitions`: the nodes, and the leaders and replicas of partitions.
 
-use std::sync::atomic::Ordering;
-
 use duramen_auth::Resource;
 use duramen_broker::{BrokerError, PartitionRoute, TopicRoutes};
 use duramen_metadata::{Node, TopicRequest as NewTopic, is_topic_name};
@@ -42,10 +40,7 @@ pub(super) async fn metadata(
         && !all
         && (header.version < 4 || request.allow_auto_topic_creation);
     let routes = find(context, &asked, creates).await;
-    // A client that knows only this node could not leave it.
-    if context.knows_nodes.swap(true, Ordering::Relaxed) {
-        check_nothing_is_missed(&routes)?;
-    }
+    count_refusal(context, &routes)?;
     if !all {
         routes.iter().flatten().for_each(|topic| context.broker.topics().hurry_elections(topic));
     }
@@ -81,10 +76,13 @@ fn all_topics(context: &Context) -> Result<Asked, Rejected> {
     }
 }
 
-/// Sends the client to another node if this one may have missed the creation of a topic.
-fn check_nothing_is_missed(found: &[Result<TopicRoutes, BrokerError>]) -> Result<(), Rejected> {
+/// Counts a response that lacks a topic whose creation this node may have missed.
+fn count_refusal(
+    context: &Context,
+    found: &[Result<TopicRoutes, BrokerError>],
+) -> Result<(), Rejected> {
     if found.iter().any(|it| matches!(it, Err(BrokerError::SteppedAside(_)))) {
-        return Err(Rejected::Outdated);
+        context.refusals.count(&context.broker)?;
     }
     Ok(())
 }
@@ -223,7 +221,7 @@ pub(super) async fn describe_topic_partitions(
     let limit = usize::try_from(request.response_partition_limit).unwrap_or(1);
     let mut room = limit.clamp(1, DESCRIBED_MAX);
     let found = find(context, &asked, false).await;
-    check_nothing_is_missed(&found)?;
+    count_refusal(context, &found)?;
     let mut answer = DescribeTopicPartitionsResponse::default();
     for (asked, found) in asked.into_iter().zip(found) {
         if room == 0 {

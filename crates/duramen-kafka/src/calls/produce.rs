@@ -75,6 +75,7 @@ struct Storing<'a> {
 
 impl<'a> Storing<'a> {
     fn new(context: &'a Context, header: RequestHeader, request: &ProduceRequest) -> Self {
+        context.refusals.forget();
         let acks = request.acks;
         let id = request.transactional_id.as_deref().and_then(TransactionalId::new);
         let refused = if !(-1..=1).contains(&acks) {
@@ -313,9 +314,11 @@ pub(super) async fn init_producer_id(
             Ok(InitProducerIdResponse { producer_id: signed(id.get()), ..Default::default() })
         }
         Err(BrokerError::Denied { .. }) => Ok(refused(code::CLUSTER_AUTHORIZATION_FAILED)),
-        Err(BrokerError::SteppedAside(_)) => Err(Rejected::Outdated),
-        // Clients retry this code without looking for a transaction coordinator.
-        Err(_) => Ok(refused(code::COORDINATOR_LOADING)),
+        Err(_) => {
+            context.refusals.count(&context.broker)?;
+            // Clients retry this code without looking for a transaction coordinator.
+            Ok(refused(code::COORDINATOR_LOADING))
+        }
     }
 }
 

@@ -1,0 +1,94 @@
+"""The other nodes cannot reach node 3, so its metadata stands still. Kafka's clients must not get stuck there."""
+
+import asyncio
+import contextlib
+
+import pytest
+from aiokafka import AIOKafkaProducer
+from confluent_kafka import ConsumerGroupTopicPartitions, KafkaError, Producer, TopicPartition
+from confluent_kafka.admin import AdminClient
+from differential.wire import CLOSED, Node
+from secured import GRPC, HOST, KAFKA, PATIENCE, PEER, Servers, wait_for
+from sick.network import Proxy
+
+REFUSALS = 8
+RECENT = [{"name": "recent"}]
+
+
+@pytest.fixture
+def servers(tmp_path):
+    with Servers(tmp_path, 3) as servers:
+        proxy = Proxy((HOST, servers.port(4, PEER)), (HOST, servers.port(3, PEER)))
+        servers.start(servers.ids, "off", options=lambda node: f"--advertise-peer {HOST}:{servers.port(4, PEER)}" * (node == 3))
+        servers.run("topic create early --partitions 1", "")
+        wait_for(lambda: servers.page(3, "/v1/topics/early", tls=False)[0] == 200)
+        with proxy.refusing():
+            wait_for(lambda: "stepped aside" in servers.page(3, "/v1/topics", tls=False)[1])
+            servers.run(f"topic create recent --partitions 1 --replicas 2 --servers {HOST}:{servers.port(1, GRPC)}", "")
+            yield servers
+
+
+def connect(servers):
+    return contextlib.closing(Node(f"{HOST}:{servers.port(3, KAFKA)}"))
+
+
+def stored(servers, topic):
+    return servers.page(1, f"/v1/topics/{topic}/records", tls=False)[1].count('"value":"a"')
+
+
+def test_connection_is_closed_after_some_refusals_unless_it_is_in_use(servers, subtests):
+    calls = [
+        ("Metadata", 1, {"topics": RECENT}),
+        ("DescribeTopicPartitions", 0, {"topics": RECENT, "response_partition_limit": 10, "cursor": None}),
+        ("FindCoordinator", 0, {"key": "readers"}),
+        ("FindCoordinator", 4, {"key_type": 1, "coordinator_keys": list("abcdefghij")}),
+        ("InitProducerId", 0, {"transactional_id": None}),
+    ]
+    for api, version, fields in calls:
+        with subtests.test(f"{api} {version}"), connect(servers) as connection:
+            answers = [connection.call(api, version, **fields) for _ in range(REFUSALS + 1)]
+            assert answers.index(CLOSED) == REFUSALS
+    uses = [("Fetch", 4, {"topics": []}), ("Produce", 3, {"transactional_id": None, "acks": 1, "timeout_ms": 1000, "topic_data": []})]
+    for api, version, fields in uses:
+        with subtests.test(api), connect(servers) as connection:
+            for _ in range(2 * REFUSALS):
+                assert connection.call("Metadata", 1, topics=RECENT)["topics"][0]["error_code"] == KafkaError.LEADER_NOT_AVAILABLE
+                assert connection.call(api, version, **fields) != CLOSED
+    with subtests.test("known topic"), connect(servers) as connection:
+        for _ in range(2 * REFUSALS):
+            assert connection.call("Metadata", 1, topics=[{"name": "early"}])["topics"][0]["error_code"] == 0
+
+
+def test_connection_stays_open_if_no_node_knows_better(servers):
+    for node in [1, 2]:
+        servers.processes[node].kill()
+    wait_for(lambda: servers.page(3, "/v1/topics", tls=False)[0] == 200)
+    with connect(servers) as connection:
+        for _ in range(2 * REFUSALS):
+            assert connection.call("InitProducerId", 0, transactional_id=None)["error_code"] == KafkaError.COORDINATOR_LOAD_IN_PROGRESS
+
+
+def test_librdkafka_moves_to_another_node(servers):
+    settings = {"bootstrap.servers": f"{HOST}:{servers.port(3, KAFKA)}", "log_level": 0}
+    # Each client picks any node after the first answer.
+    producers = [Producer({**settings, "enable.idempotence": True}) for _ in range(12)]
+    admins = [AdminClient(settings) for _ in producers]
+    for producer in producers:
+        producer.produce("recent", b"a")
+    offsets = ConsumerGroupTopicPartitions("readers", [TopicPartition("recent", 0, 1)])
+    commits = [admin.alter_consumer_group_offsets([offsets])["readers"] for admin in admins]
+    for producer, commit in zip(producers, commits, strict=True):
+        assert producer.flush(PATIENCE) == 0
+        assert commit.result().topic_partitions[0].error is None
+    assert stored(servers, "recent") == len(producers)
+
+
+def test_aiokafka_finds_its_coordinator_without_a_closed_connection(servers):
+    async def write(number):
+        producer = AIOKafkaProducer(bootstrap_servers=servers.addresses(KAFKA), transactional_id=f"writer-{number}")
+        async with producer, producer.transaction():
+            await producer.send_and_wait("early", b"a")
+
+    for number in range(6):
+        asyncio.run(asyncio.wait_for(write(number), PATIENCE))
+    assert stored(servers, "early") == 6
