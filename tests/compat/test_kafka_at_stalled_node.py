@@ -21,7 +21,8 @@ def servers(tmp_path):
         proxy = Proxy((HOST, servers.port(4, PEER)), (HOST, servers.port(3, PEER)))
         servers.start(servers.ids, "off", options=lambda node: f"--advertise-peer {HOST}:{servers.port(4, PEER)}" * (node == 3))
         servers.run("topic create early --partitions 1", "")
-        wait_for(lambda: servers.page(3, "/v1/topics/early", tls=False)[0] == 200)
+        servers.run("topic create single --partitions 3 --replicas 1", "")
+        wait_for(lambda: '"leader":3' in servers.page(3, "/v1/topics/single", tls=False)[1])
         with proxy.refusing():
             wait_for(lambda: "stepped aside" in servers.page(3, "/v1/topics", tls=False)[1])
             servers.run(f"topic create recent --partitions 1 --replicas 2 --servers {HOST}:{servers.port(1, GRPC)}", "")
@@ -51,12 +52,13 @@ def test_connection_is_closed_after_some_refusals_unless_it_is_in_use(servers, s
     uses = [("Fetch", 4, {"topics": []}), ("Produce", 3, {"transactional_id": None, "acks": 1, "timeout_ms": 1000, "topic_data": []})]
     for api, version, fields in uses:
         with subtests.test(api), connect(servers) as connection:
+            assert connection.call(api, version, **fields) != CLOSED
             for _ in range(2 * REFUSALS):
                 assert connection.call("Metadata", 1, topics=RECENT)["topics"][0]["error_code"] == KafkaError.LEADER_NOT_AVAILABLE
-                assert connection.call(api, version, **fields) != CLOSED
-    with subtests.test("known topic"), connect(servers) as connection:
-        for _ in range(2 * REFUSALS):
-            assert connection.call("Metadata", 1, topics=[{"name": "early"}])["topics"][0]["error_code"] == 0
+    for case, topics in ("known topic", [{"name": "early"}]), ("only replica", [{"name": "single"}, *RECENT]):
+        with subtests.test(case), connect(servers) as connection:
+            for _ in range(2 * REFUSALS):
+                assert connection.call("Metadata", 1, topics=topics)["topics"][0]["error_code"] == 0
 
 
 def test_connection_stays_open_if_no_node_knows_better(servers):

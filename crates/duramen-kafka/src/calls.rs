@@ -65,10 +65,7 @@ pub(crate) fn answer<'a>(
     }
     match api {
         Api::Produce | Api::SaslHandshake | Api::SaslAuthenticate => ready(Ok(None)).boxed(),
-        Api::Fetch => {
-            context.refusals.forget();
-            answer_fetch(context, header, message).boxed()
-        }
+        Api::Fetch => answer_fetch(context, header, message).boxed(),
         Api::ListOffsets => call!(offsets::list_offsets),
         Api::Metadata => call!(metadata::metadata, ?),
         Api::OffsetCommit => call!(groups::offset_commit),
@@ -148,6 +145,7 @@ async fn charge_answers(
 }
 
 async fn answer_fetch(context: &Context, header: &RequestHeader, mut message: Reader) -> Answer {
+    context.refusals.note_use();
     let request = Wire::read(&mut message)?;
     // The charge of a fetch already covers its partitions, so only the limit applies.
     message.answer_bytes()?;

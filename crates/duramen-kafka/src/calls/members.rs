@@ -50,7 +50,7 @@ pub(super) async fn find_coordinator(
         coordinators.push(coordinator(context, key, request.key_type, asked).await);
     }
     if coordinators.iter().any(|it| it.error_code == code::COORDINATOR_NOT_AVAILABLE) {
-        // Its admin client asks again only after a connection has opened or closed.
+        // librdkafka's admin client asks again only after a connection has opened or closed.
         if context.is_librdkafka.load(Ordering::Relaxed) && is_outdated(&context.broker) {
             return Err(Rejected::Outdated);
         }

@@ -40,7 +40,9 @@ pub(super) async fn metadata(
         && !all
         && (header.version < 4 || request.allow_auto_topic_creation);
     let routes = find(context, &asked, creates).await;
-    count_refusal(context, &routes)?;
+    if !names_leader(&routes, cluster.this_node) {
+        count_refusal(context, &routes)?;
+    }
     if !all {
         routes.iter().flatten().for_each(|topic| context.broker.topics().hurry_elections(topic));
     }
@@ -85,6 +87,12 @@ fn count_refusal(
         context.refusals.count(&context.broker)?;
     }
     Ok(())
+}
+
+/// Whether a node leads one of the partitions.
+fn names_leader(found: &[Result<TopicRoutes, BrokerError>], node: NodeId) -> bool {
+    let mut partitions = found.iter().flatten().flat_map(|topic| &topic.partitions);
+    partitions.any(|it| it.leader.is_some_and(|(leader, _)| leader == node))
 }
 
 /// Whether an answer lists only nodes, or a partition that a node leads.

@@ -75,7 +75,7 @@ struct Storing<'a> {
 
 impl<'a> Storing<'a> {
     fn new(context: &'a Context, header: RequestHeader, request: &ProduceRequest) -> Self {
-        context.refusals.forget();
+        context.refusals.note_use();
         let acks = request.acks;
         let id = request.transactional_id.as_deref().and_then(TransactionalId::new);
         let refused = if !(-1..=1).contains(&acks) {
