@@ -40,7 +40,10 @@ pub(super) async fn metadata(
         && !all
         && (header.version < 4 || request.allow_auto_topic_creation);
     let routes = find(context, &asked, creates).await;
-    if !names_leader(&routes, cluster.this_node) {
+    if !routes.is_empty() && !names_leader(&routes, cluster.this_node) {
+        if context.broker.is_cut_off() {
+            return Err(Rejected::CutOff);
+        }
         count_refusal(context, &routes)?;
     }
     if !all {
@@ -49,7 +52,7 @@ pub(super) async fn metadata(
     let includes_topics = request.include_topic_authorized_operations;
     let found = asked.into_iter().zip(routes).map(|it| topic(context, includes_topics, it));
     let includes_cluster = request.include_cluster_authorized_operations;
-    let answer = MetadataResponse {
+    Ok(MetadataResponse {
         brokers: cluster.nodes.iter().filter_map(|node| broker(node, context.side)).collect(),
         cluster_id: Some(cluster.cluster.to_string()),
         controller_id: cluster.controller.map_or(-1, node_id),
@@ -64,11 +67,7 @@ pub(super) async fn metadata(
             .collect(),
         cluster_authorized_operations: operations(context, includes_cluster, Resource::Cluster),
         ..Default::default()
-    };
-    if context.broker.is_cut_off() && !is_served_by(node_id(cluster.this_node), &answer) {
-        return Err(Rejected::CutOff);
-    }
-    Ok(answer)
+    })
 }
 
 fn all_topics(context: &Context) -> Result<Asked, Rejected> {
@@ -93,12 +92,6 @@ fn count_refusal(
 fn names_leader(found: &[Result<TopicRoutes, BrokerError>], node: NodeId) -> bool {
     let mut partitions = found.iter().flatten().flat_map(|topic| &topic.partitions);
     partitions.any(|it| it.leader.is_some_and(|(leader, _)| leader == node))
-}
-
-/// Whether an answer lists only nodes, or a partition that a node leads.
-fn is_served_by(node: i32, answer: &MetadataResponse) -> bool {
-    let mut partitions = answer.topics.iter().flat_map(|topic| &topic.partitions);
-    answer.topics.is_empty() || partitions.any(|it| it.leader_id == node)
 }
 
 /// Finds topics, and creates missing ones if that is allowed.
