@@ -33,6 +33,10 @@ def connect(servers):
     return contextlib.closing(Node(f"{HOST}:{servers.port(3, KAFKA)}"))
 
 
+def name_librdkafka(connection):
+    connection.call("ApiVersions", 3, client_software_name="librdkafka", client_software_version="2.12.0")
+
+
 def stored(servers, topic):
     return servers.page(1, f"/v1/topics/{topic}/records", tls=False)[1].count('"value":"a"')
 
@@ -52,8 +56,10 @@ def test_connection_is_closed_after_some_refusals_unless_it_is_in_use(servers, s
     uses = [("Fetch", 4, {"topics": []}), ("Produce", 3, {"transactional_id": None, "acks": 1, "timeout_ms": 1000, "topic_data": []})]
     for api, version, fields in uses:
         with subtests.test(api), connect(servers) as connection:
+            name_librdkafka(connection)
             assert connection.call(api, version, **fields) != CLOSED
             for _ in range(2 * REFUSALS):
+                assert connection.call("FindCoordinator", 0, key="readers")["error_code"] == KafkaError.COORDINATOR_NOT_AVAILABLE
                 assert connection.call("Metadata", 1, topics=RECENT)["topics"][0]["error_code"] == KafkaError.LEADER_NOT_AVAILABLE
     for case, topics in ("known topic", [{"name": "early"}]), ("only replica", [{"name": "single"}, *RECENT]):
         with subtests.test(case), connect(servers) as connection:
@@ -68,6 +74,24 @@ def test_connection_stays_open_if_no_node_knows_better(servers):
     with connect(servers) as connection:
         for _ in range(2 * REFUSALS):
             assert connection.call("InitProducerId", 0, transactional_id=None)["error_code"] == KafkaError.COORDINATOR_LOAD_IN_PROGRESS
+
+
+def test_cut_off_node_refuses_to_name_a_coordinator_before_it_closes(servers):
+    for node in [1, 2]:
+        servers.processes[node].kill()
+
+    def is_cut_off():
+        with connect(servers) as connection:
+            return connection.call("Metadata", 1, topics=[{"name": "missing"}]) == CLOSED
+
+    wait_for(is_cut_off)
+    with connect(servers) as connection:
+        for _ in range(REFUSALS):
+            assert connection.call("FindCoordinator", 0, key="readers")["error_code"] == KafkaError.COORDINATOR_NOT_AVAILABLE
+        assert connection.call("FindCoordinator", 0, key="readers") == CLOSED
+    with connect(servers) as connection:
+        name_librdkafka(connection)
+        assert connection.call("FindCoordinator", 0, key="readers") == CLOSED
 
 
 def test_librdkafka_moves_to_another_node(servers):
@@ -91,6 +115,7 @@ def test_aiokafka_finds_its_coordinator_without_a_closed_connection(servers):
         async with producer, producer.transaction():
             await producer.send_and_wait("early", b"a")
 
-    for number in range(6):
+    # A third of them ask the stalled node first.
+    for number in range(18):
         asyncio.run(asyncio.wait_for(write(number), PATIENCE))
-    assert stored(servers, "early") == 6
+    assert stored(servers, "early") == 18

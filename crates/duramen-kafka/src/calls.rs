@@ -70,7 +70,6 @@ pub(crate) fn answer<'a>(
         Api::Metadata => call!(metadata::metadata, ?),
         Api::OffsetCommit => call!(groups::offset_commit),
         Api::OffsetFetch => call!(offset_fetch::offset_fetch),
-        Api::FindCoordinator if context.broker.is_cut_off() => ready(Err(Rejected::CutOff)).boxed(),
         Api::FindCoordinator => call!(members::find_coordinator, ?),
         Api::JoinGroup => call!(members::join_group),
         Api::Heartbeat => call!(members::heartbeat),

@@ -10,7 +10,7 @@ use duramen_broker::{Broker, BrokerError};
 use crate::error::Rejected;
 use crate::limits;
 
-/// How many calls of a connection were refused although another node would know better.
+/// The calls that were refused on a connection, and whether the connection should stay anyway.
 #[derive(Debug, Default)]
 pub(crate) struct Refusals {
     count: AtomicU32,
@@ -20,12 +20,25 @@ pub(crate) struct Refusals {
 impl Refusals {
     /// Counts a response that asks the client to try again. Fails if the client should move instead.
     pub(crate) fn count(&self, broker: &Broker) -> Result<(), Rejected> {
-        if self.is_in_use.load(Ordering::Relaxed) || !is_outdated(broker) {
-            return Ok(());
+        if self.is_better_elsewhere(broker) {
+            return self.add(limits::REFUSALS_MAX, Rejected::Outdated);
         }
-        let earlier = self.count.fetch_add(1, Ordering::Relaxed);
-        if earlier >= limits::REFUSALS_MAX {
-            return Err(Rejected::Outdated);
+        Ok(())
+    }
+
+    /// Like [`Self::count`], for a response that names no coordinator.
+    pub(crate) fn count_missing_coordinator(
+        &self,
+        broker: &Broker,
+        is_librdkafka: bool,
+    ) -> Result<(), Rejected> {
+        // librdkafka's admin client was seen to wait until its timeout after the first refusal.
+        let allowed = if is_librdkafka { 0 } else { limits::REFUSALS_MAX };
+        if broker.is_cut_off() {
+            return self.add(allowed, Rejected::CutOff);
+        }
+        if self.is_better_elsewhere(broker) {
+            return self.add(allowed, Rejected::Outdated);
         }
         Ok(())
     }
@@ -35,9 +48,20 @@ impl Refusals {
     pub(crate) fn note_use(&self) {
         self.is_in_use.store(true, Ordering::Relaxed);
     }
-}
 
-/// Whether this node's metadata stands still while that of another node is current.
-pub(crate) fn is_outdated(broker: &Broker) -> bool {
-    matches!(broker.metadata().check_is_current(), Err(BrokerError::SteppedAside(_)))
+    /// Whether another node has newer metadata, and the client does not need this one for records.
+    fn is_better_elsewhere(&self, broker: &Broker) -> bool {
+        if self.is_in_use.load(Ordering::Relaxed) {
+            return false;
+        }
+        matches!(broker.metadata().check_is_current(), Err(BrokerError::SteppedAside(_)))
+    }
+
+    fn add(&self, allowed: u32, reason: Rejected) -> Result<(), Rejected> {
+        let earlier = self.count.fetch_add(1, Ordering::Relaxed);
+        if earlier >= allowed {
+            return Err(reason);
+        }
+        Ok(())
+    }
 }

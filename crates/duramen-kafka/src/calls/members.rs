@@ -26,7 +26,6 @@ use crate::error::{Rejected, classic_code, code, group_code};
 use crate::format::RequestHeader;
 use crate::limits;
 use crate::messages::*;
-use crate::refusals::is_outdated;
 
 /// Maximum length of a client's name in bytes. The rest is removed.
 const CLIENT_BYTES_MAX: usize = 200;
@@ -50,11 +49,8 @@ pub(super) async fn find_coordinator(
         coordinators.push(coordinator(context, key, request.key_type, asked).await);
     }
     if coordinators.iter().any(|it| it.error_code == code::COORDINATOR_NOT_AVAILABLE) {
-        // librdkafka's admin client asks again only after a connection has opened or closed.
-        if context.is_librdkafka.load(Ordering::Relaxed) && is_outdated(&context.broker) {
-            return Err(Rejected::Outdated);
-        }
-        context.refusals.count(&context.broker)?;
+        let is_librdkafka = context.is_librdkafka.load(Ordering::Relaxed);
+        context.refusals.count_missing_coordinator(&context.broker, is_librdkafka)?;
     }
     if is_batched {
         return Ok(FindCoordinatorResponse { coordinators, ..Default::default() });
@@ -81,6 +77,9 @@ async fn coordinator(context: &Context, key: String, kind: i8, asked: Instant) -
         error_message: Some(reason),
     };
     let (broker, session) = (&context.broker, context.session());
+    if broker.is_cut_off() {
+        return refused(key, code::COORDINATOR_NOT_AVAILABLE, Rejected::CutOff.to_string());
+    }
     let found = loop {
         let found = match (kind, GroupName::new(&key), TransactionalId::new(&key)) {
             (OF_GROUP, Some(group), _) => broker.groups().find_coordinator(&session, &group).await,
