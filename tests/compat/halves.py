@@ -11,7 +11,7 @@ PORTS = {None: range(20_000, 32_000), "first": range(20_000, 25_900), "second": 
 def pytest_ignore_collect(collection_path):
     # A directory stays in one half, because its tests share a cluster and installed tools.
     if collection_path.parent == Path(__file__).parent:
-        half = "first" if collection_path.name < "test_i" else "second"
+        half = "first" if collection_path.name < "test_o" else "second"
         if half != HALF:
             return True
     return None
