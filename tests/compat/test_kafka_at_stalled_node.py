@@ -12,6 +12,7 @@ from secured import GRPC, HOST, KAFKA, PATIENCE, PEER, Servers, wait_for
 from sick.network import Proxy
 
 REFUSALS = 8
+EARLY = [{"name": "early"}]
 RECENT = [{"name": "recent"}]
 
 
@@ -29,12 +30,10 @@ def servers(tmp_path):
             yield servers
 
 
-def connect(servers):
-    return contextlib.closing(Node(f"{HOST}:{servers.port(3, KAFKA)}"))
-
-
-def name_librdkafka(connection):
-    connection.call("ApiVersions", 3, client_software_name="librdkafka", client_software_version="2.12.0")
+def connect(servers, software="unknown"):
+    connection = Node(f"{HOST}:{servers.port(3, KAFKA)}")
+    connection.call("ApiVersions", 3, client_software_name=software, client_software_version="1")
+    return contextlib.closing(connection)
 
 
 def stored(servers, topic):
@@ -55,13 +54,12 @@ def test_connection_is_closed_after_some_refusals_unless_it_is_in_use(servers, s
             assert answers.index(CLOSED) == REFUSALS
     uses = [("Fetch", 4, {"topics": []}), ("Produce", 3, {"transactional_id": None, "acks": 1, "timeout_ms": 1000, "topic_data": []})]
     for api, version, fields in uses:
-        with subtests.test(api), connect(servers) as connection:
-            name_librdkafka(connection)
+        with subtests.test(api), connect(servers, "librdkafka") as connection:
             assert connection.call(api, version, **fields) != CLOSED
             for _ in range(2 * REFUSALS):
                 assert connection.call("FindCoordinator", 0, key="readers")["error_code"] == KafkaError.COORDINATOR_NOT_AVAILABLE
                 assert connection.call("Metadata", 1, topics=RECENT)["topics"][0]["error_code"] == KafkaError.LEADER_NOT_AVAILABLE
-    for case, topics in ("known topic", [{"name": "early"}]), ("only replica", [{"name": "single"}, *RECENT]):
+    for case, topics in ("known topic", EARLY), ("only replica", [{"name": "single"}, *RECENT]):
         with subtests.test(case), connect(servers) as connection:
             for _ in range(2 * REFUSALS):
                 assert connection.call("Metadata", 1, topics=topics)["topics"][0]["error_code"] == 0
@@ -76,22 +74,21 @@ def test_connection_stays_open_if_no_node_knows_better(servers):
             assert connection.call("InitProducerId", 0, transactional_id=None)["error_code"] == KafkaError.COORDINATOR_LOAD_IN_PROGRESS
 
 
-def test_cut_off_node_refuses_to_name_a_coordinator_before_it_closes(servers):
+def test_cut_off_node_answers_only_what_a_client_needs_to_move(servers, subtests):
     for node in [1, 2]:
         servers.processes[node].kill()
 
     def is_cut_off():
         with connect(servers) as connection:
-            return connection.call("Metadata", 1, topics=[{"name": "missing"}]) == CLOSED
+            return connection.call("Metadata", 1, topics=EARLY) == CLOSED
 
     wait_for(is_cut_off)
-    with connect(servers) as connection:
-        for _ in range(REFUSALS):
-            assert connection.call("FindCoordinator", 0, key="readers")["error_code"] == KafkaError.COORDINATOR_NOT_AVAILABLE
-        assert connection.call("FindCoordinator", 0, key="readers") == CLOSED
-    with connect(servers) as connection:
-        name_librdkafka(connection)
-        assert connection.call("FindCoordinator", 0, key="readers") == CLOSED
+    for software, key_type, refusals in ("aiokafka", 1, REFUSALS), ("librdkafka", 1, 0), ("kafka-python", 0, 0):
+        with subtests.test(software), connect(servers, software) as connection:
+            for _ in range(refusals):
+                answer = connection.call("FindCoordinator", 1, key="a", key_type=key_type)
+                assert answer["error_code"] == KafkaError.COORDINATOR_NOT_AVAILABLE
+            assert connection.call("FindCoordinator", 1, key="a", key_type=key_type) == CLOSED
 
 
 def test_librdkafka_moves_to_another_node(servers):

@@ -156,7 +156,7 @@ pub(crate) const JOINS_IN_PARALLEL: usize = 64;
 /// Producers in one response to `DescribeProducers`, about 4 MB. Further partitions get an error.
 pub(crate) const DESCRIBED_PRODUCERS_MAX: usize = 100_000;
 
-/// Calls that a node with stalled metadata refuses before it closes the connection. The first answer
+/// Calls that a stalled or cut-off node refuses before it closes the connection. The first answer
 /// tells a new client the other nodes. aiokafka fails if the connection is closed, but it picks a
 /// random node for each attempt, and rarely the same one this often.
 pub(crate) const REFUSALS_MAX: u32 = 8;

@@ -1,4 +1,4 @@
-//! Moves a client that keeps asking a node with stalled metadata to another node.
+//! Moves a client that keeps asking a stalled or cut-off node to another node.
 //!
 //! Any node may answer `Metadata`, `FindCoordinator` and `InitProducerId`, so no error code sends a
 //! client elsewhere. Many clients repeat them on the same connection until it is closed.

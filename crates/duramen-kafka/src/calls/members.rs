@@ -40,6 +40,10 @@ pub(super) async fn find_coordinator(
     header: &RequestHeader,
     request: FindCoordinatorRequest,
 ) -> Result<FindCoordinatorResponse, Rejected> {
+    // kafka-python's admin client would pass each refusal on to its caller.
+    if request.key_type != OF_TRANSACTION && context.broker.is_cut_off() {
+        return Err(Rejected::CutOff);
+    }
     let is_batched = header.version >= 4;
     let keys = if is_batched { request.coordinator_keys } else { vec![request.key] };
     let mut coordinators = Vec::with_capacity(keys.len());
