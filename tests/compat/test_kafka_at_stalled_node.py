@@ -89,6 +89,11 @@ def test_cut_off_node_answers_only_what_a_client_needs_to_move(servers, subtests
                 answer = connection.call("FindCoordinator", 1, key="a", key_type=key_type)
                 assert answer["error_code"] == KafkaError.COORDINATOR_NOT_AVAILABLE
             assert connection.call("FindCoordinator", 1, key="a", key_type=key_type) == CLOSED
+    with subtests.test("Java forgets its leader"), connect(servers, "apache-kafka-java") as connection:
+        answer = connection.call("Metadata", 1, topics=EARLY)
+        assert answer != CLOSED
+        assert answer["topics"][0]["partitions"][0]["leader_id"] != 3
+        assert connection.call("Metadata", 1, topics=EARLY) == CLOSED
 
 
 def test_librdkafka_moves_to_another_node(servers):

@@ -38,6 +38,8 @@ pub(crate) struct Context {
     pub(crate) refusals: Arc<Refusals>,
     /// Whether the client has named itself as librdkafka or one of its wrappers.
     pub(crate) is_librdkafka: Arc<AtomicBool>,
+    /// Whether the client has named itself as Kafka's own client for Java.
+    pub(crate) is_java: Arc<AtomicBool>,
     /// Whether another node has passed the request on.
     pub(crate) is_relayed: bool,
     /// Identifies the connection on this node.
@@ -138,6 +140,7 @@ impl Context {
             election_wait: Arc::default(),
             refusals: Arc::default(),
             is_librdkafka: Arc::default(),
+            is_java: Arc::default(),
             is_relayed: false,
             fetch_session: Arc::new(SessionSlot::new(Arc::new(tokio::sync::Semaphore::new(0)), 0)),
             connection: 0,

@@ -35,12 +35,17 @@ impl Refusals {
         // librdkafka's admin client was seen to wait until its timeout after the first refusal.
         let allowed = if is_librdkafka { 0 } else { limits::REFUSALS_MAX };
         if broker.is_cut_off() {
-            return self.add(allowed, Rejected::CutOff);
+            return self.count_cut_off(allowed);
         }
         if self.is_better_elsewhere(broker) {
             return self.add(allowed, Rejected::Outdated);
         }
         Ok(())
+    }
+
+    /// Counts a response of a cut-off node. Fails if the client has had as many as it is allowed.
+    pub(crate) fn count_cut_off(&self, allowed: u32) -> Result<(), Rejected> {
+        self.add(allowed, Rejected::CutOff)
     }
 
     /// Keeps a client that has produced or fetched here. The other nodes may not name this one as the

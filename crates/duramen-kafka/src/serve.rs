@@ -41,6 +41,7 @@ pub fn serve<'a>(
             election_wait: Arc::default(),
             refusals: Arc::default(),
             is_librdkafka: Arc::default(),
+            is_java: Arc::default(),
             is_relayed: false,
             fetch_session: Arc::new(SessionSlot::new(Arc::clone(&session_room), number)),
             connection: number,

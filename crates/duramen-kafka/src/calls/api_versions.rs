@@ -31,6 +31,9 @@ pub(super) async fn api_versions(
     if software.contains("rdkafka") || software.starts_with("confluent-kafka") {
         context.is_librdkafka.store(true, Ordering::Relaxed);
     }
+    if software == "apache-kafka-java" {
+        context.is_java.store(true, Ordering::Relaxed);
+    }
     let mut answer = supported(code::NONE);
     // With this feature, producers get a new epoch for each transaction (KIP-890).
     let name = || "transaction.version".to_owned();
