@@ -14,6 +14,7 @@ from sick.network import Proxy
 REFUSALS = 8
 EARLY = [{"name": "early"}]
 RECENT = [{"name": "recent"}]
+NO_RECORDS = {"transactional_id": None, "acks": 1, "timeout_ms": 1000, "topic_data": []}
 
 
 @pytest.fixture
@@ -52,7 +53,7 @@ def test_connection_is_closed_after_some_refusals_unless_it_is_in_use(servers, s
         with subtests.test(f"{api} {version}"), connect(servers) as connection:
             answers = [connection.call(api, version, **fields) for _ in range(REFUSALS + 1)]
             assert answers.index(CLOSED) == REFUSALS
-    uses = [("Fetch", 4, {"topics": []}), ("Produce", 3, {"transactional_id": None, "acks": 1, "timeout_ms": 1000, "topic_data": []})]
+    uses = [("Fetch", 4, {"topics": []}), ("Produce", 3, NO_RECORDS)]
     for api, version, fields in uses:
         with subtests.test(api), connect(servers, "librdkafka") as connection:
             assert connection.call(api, version, **fields) != CLOSED
@@ -89,7 +90,10 @@ def test_cut_off_node_answers_only_what_a_client_needs_to_move(servers, subtests
                 answer = connection.call("FindCoordinator", 1, key="a", key_type=key_type)
                 assert answer["error_code"] == KafkaError.COORDINATOR_NOT_AVAILABLE
             assert connection.call("FindCoordinator", 1, key="a", key_type=key_type) == CLOSED
-    with subtests.test("Java forgets its leader"), connect(servers, "apache-kafka-java") as connection:
+    with subtests.test("new client of Java"), connect(servers, "apache-kafka-java") as connection:
+        assert connection.call("Metadata", 1, topics=EARLY) == CLOSED
+    with subtests.test("producer of Java forgets its leader"), connect(servers, "apache-kafka-java") as connection:
+        connection.call("Produce", 3, **NO_RECORDS)
         answer = connection.call("Metadata", 1, topics=EARLY)
         assert answer != CLOSED
         assert answer["topics"][0]["partitions"][0]["leader_id"] != 3

@@ -160,3 +160,7 @@ pub(crate) const DESCRIBED_PRODUCERS_MAX: usize = 100_000;
 /// tells a new client the other nodes. aiokafka fails if the connection is closed, but it picks a
 /// random node for each attempt, and rarely the same one this often.
 pub(crate) const REFUSALS_MAX: u32 = 8;
+
+/// How long after its last records a producer still takes this node for a leader. It covers the time
+/// that a node needs to notice that it is cut off, and the client's pause before it asks for metadata.
+pub(crate) const RECENT_PRODUCE: Duration = Duration::from_secs(10);

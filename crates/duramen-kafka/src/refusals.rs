@@ -3,9 +3,12 @@
 //! Any node may answer `Metadata`, `FindCoordinator` and `InitProducerId`, so no error code sends a
 //! client elsewhere. Many clients repeat them on the same connection until it is closed.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use duramen_broker::{Broker, BrokerError};
+use duramen_env::panics::lock;
+use tokio::time::Instant;
 
 use crate::error::Rejected;
 use crate::limits;
@@ -15,6 +18,7 @@ use crate::limits;
 pub(crate) struct Refusals {
     count: AtomicU32,
     is_in_use: AtomicBool,
+    java_produced_at: Mutex<Option<Instant>>,
 }
 
 impl Refusals {
@@ -35,7 +39,7 @@ impl Refusals {
         // librdkafka's admin client was seen to wait until its timeout after the first refusal.
         let allowed = if is_librdkafka { 0 } else { limits::REFUSALS_MAX };
         if broker.is_cut_off() {
-            return self.count_cut_off(allowed);
+            return self.add(allowed, Rejected::CutOff);
         }
         if self.is_better_elsewhere(broker) {
             return self.add(allowed, Rejected::Outdated);
@@ -43,9 +47,22 @@ impl Refusals {
         Ok(())
     }
 
-    /// Counts a response of a cut-off node. Fails if the client has had as many as it is allowed.
-    pub(crate) fn count_cut_off(&self, allowed: u32) -> Result<(), Rejected> {
-        self.add(allowed, Rejected::CutOff)
+    /// Lets a cut-off node answer `Metadata` once if Java's producer has just sent records here.
+    ///
+    /// That client reconnects to the leader that it knows, and then prefers this connection for
+    /// metadata. Only an answer without that leader makes it leave. Any other client may know newer
+    /// partitions, and must not get ours.
+    pub(crate) fn allow_last_metadata(&self) -> Result<(), Rejected> {
+        let produced = lock(&self.java_produced_at).take();
+        if produced.is_some_and(|at| at.elapsed() < limits::RECENT_PRODUCE) {
+            return Ok(());
+        }
+        Err(Rejected::CutOff)
+    }
+
+    /// Notes records from Java's producer for [`Self::allow_last_metadata`].
+    pub(crate) fn note_java_produce(&self) {
+        *lock(&self.java_produced_at) = Some(Instant::now());
     }
 
     /// Keeps a client that has produced or fetched here. The other nodes may not name this one as the

@@ -1,7 +1,5 @@
 //! `Metadata` and `DescribeTopicPartitions`: the nodes, and the leaders and replicas of partitions.
 
-use std::sync::atomic::Ordering;
-
 use duramen_auth::Resource;
 use duramen_broker::{BrokerError, PartitionRoute, TopicRoutes};
 use duramen_metadata::{Node, TopicRequest as NewTopic, is_topic_name};
@@ -44,13 +42,9 @@ pub(super) async fn metadata(
     let routes = find(context, &asked, creates).await;
     if !routes.is_empty() && !names_leader(&routes, cluster.this_node) {
         if context.broker.is_cut_off() {
-            // Java's producer reconnects to the leader that it knows, and then prefers that
-            // connection for metadata. It leaves only after an answer that names another or none.
-            let needs_answer = !all && context.is_java.load(Ordering::Relaxed);
-            context.refusals.count_cut_off(u32::from(needs_answer))?;
-        } else {
-            count_refusal(context, &routes)?;
+            context.refusals.allow_last_metadata()?;
         }
+        count_refusal(context, &routes)?;
     }
     if !all {
         routes.iter().flatten().for_each(|topic| context.broker.topics().hurry_elections(topic));

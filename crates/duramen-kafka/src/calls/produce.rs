@@ -8,6 +8,7 @@
 pub(super) mod streamed;
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -76,6 +77,9 @@ struct Storing<'a> {
 impl<'a> Storing<'a> {
     fn new(context: &'a Context, header: RequestHeader, request: &ProduceRequest) -> Self {
         context.refusals.note_use();
+        if context.is_java.load(Ordering::Relaxed) {
+            context.refusals.note_java_produce();
+        }
         let acks = request.acks;
         let id = request.transactional_id.as_deref().and_then(TransactionalId::new);
         let refused = if !(-1..=1).contains(&acks) {
