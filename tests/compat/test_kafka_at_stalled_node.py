@@ -92,6 +92,9 @@ def test_cut_off_node_answers_only_what_a_client_needs_to_move(servers, subtests
             assert connection.call("FindCoordinator", 1, key="a", key_type=key_type) == CLOSED
     with subtests.test("new client of Java"), connect(servers, "apache-kafka-java") as connection:
         assert connection.call("Metadata", 1, topics=EARLY) == CLOSED
+    with subtests.test("other producer"), connect(servers) as connection:
+        connection.call("Produce", 3, **NO_RECORDS)
+        assert connection.call("Metadata", 1, topics=EARLY) == CLOSED
     with subtests.test("producer of Java forgets its leader"), connect(servers, "apache-kafka-java") as connection:
         connection.call("Produce", 3, **NO_RECORDS)
         answer = connection.call("Metadata", 1, topics=EARLY)

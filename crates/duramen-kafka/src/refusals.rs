@@ -50,8 +50,8 @@ impl Refusals {
     /// Lets a cut-off node answer `Metadata` once if Java's producer has just sent records here.
     ///
     /// That client reconnects to the leader that it knows, and then prefers this connection for
-    /// metadata. Only an answer without that leader makes it leave. Any other client may know newer
-    /// partitions, and must not get ours.
+    /// metadata. Only an answer without that leader makes it leave. The answer may lack new
+    /// partitions, so no other client gets it.
     pub(crate) fn allow_last_metadata(&self) -> Result<(), Rejected> {
         let produced = lock(&self.java_produced_at).take();
         if produced.is_some_and(|at| at.elapsed() < limits::RECENT_PRODUCE) {
@@ -85,5 +85,21 @@ impl Refusals {
             return Err(reason);
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn last_metadata_is_allowed_once_and_only_soon_after_records() {
+        let refusals = Refusals::default();
+        refusals.note_java_produce();
+        assert!(refusals.allow_last_metadata().is_ok());
+        assert!(refusals.allow_last_metadata().is_err());
+        refusals.note_java_produce();
+        tokio::time::advance(limits::RECENT_PRODUCE).await;
+        assert!(refusals.allow_last_metadata().is_err());
     }
 }
